@@ -3,7 +3,7 @@
     migrations.py      BENCH_ROWS ("1000000 10000000"), BENCH_ONLY (a regular expression for the statements)
 
 The wait is the longest transaction of a writer during a migration and in the second after it. The space is the largest growth
-of the data directory in that time, without the WAL. The migrations build on each other, so a selection must include what its
+of the data directory in that time, with temporary files and without the WAL. The migrations build on each other, so a selection must include what its
 statements need.
 """
 
@@ -15,11 +15,14 @@ import re
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import psycopg
 from bench import LOCAL, Bare
+from probe import postmaster
 
 SIZES = [int(rows) for rows in os.environ.get("BENCH_ROWS", "1000000 10000000").split()]
 MB = 1 << 20
@@ -65,22 +68,34 @@ MIGRATIONS = [
     "ALTER TYPE @_state RENAME VALUE 'new' TO 'open'",
     "ALTER TABLE @ ADD token uuid DEFAULT gen_random_uuid()",
     "UPDATE @ SET comment = 'filled' WHERE id <= (SELECT max(id) / 2 FROM @)",
+    "DO $$ BEGIN FOR b IN 1..ROWS / 2 BY 20000 LOOP UPDATE @ SET code = 'x' WHERE id BETWEEN b AND b + 19999; COMMIT; END LOOP; END $$",
     "DELETE FROM @ WHERE id <= (SELECT max(id) / 10 FROM @)",
 ]
 
 
-def used_bytes(data: Path) -> int:
-    total = 0
-    for directory, _, names in (step for top in ("base", "coldfront") for step in os.walk(data / top)):
-        for name in names:
-            with suppress(FileNotFoundError):
-                total += os.stat(Path(directory, name)).st_size
-    return total
+def unnamed_files(bare: Bare) -> Iterator[Path]:
+    """Returns the temporary files that the server's processes have open, and that no directory lists."""
+    for process in postmaster(bare).children(recursive=True):
+        with suppress(OSError, psutil.Error):
+            for link in Path(f"/proc/{process.pid}/fd").iterdir():
+                target = os.readlink(link)
+                if target.startswith(str(bare.pg.data)) and target.endswith(" (deleted)") and "/pg_wal/" not in target:
+                    yield link
+
+
+def used_bytes(bare: Bare) -> int:
+    named = (Path(directory, name) for top in ("base", "coldfront") for directory, _, names in os.walk(bare.pg.data / top) for name in names)
+    sizes = {}
+    for path in (*named, *unnamed_files(bare)):
+        with suppress(FileNotFoundError):
+            found = path.stat()
+            sizes[found.st_ino] = found.st_size
+    return sum(sizes.values())
 
 
 def measure(bare: Bare, table: str, rows: int, statement: str) -> tuple[float, int]:
     """Returns the longest wait in seconds, and the extra space in bytes."""
-    stop, waits, sizes = threading.Event(), [], [used_bytes(bare.pg.data)]
+    stop, waits, sizes = threading.Event(), [], [used_bytes(bare)]
 
     def write(db: psycopg.Connection) -> None:
         while not stop.wait(0.02):
@@ -92,7 +107,7 @@ def measure(bare: Bare, table: str, rows: int, statement: str) -> tuple[float, i
 
     def watch() -> None:
         while not stop.wait(0.1):
-            sizes.append(used_bytes(bare.pg.data))
+            sizes.append(used_bytes(bare))
 
     with bare.connect() as writer, bare.connect() as db:
         threads = [threading.Thread(target=write, args=[writer]), threading.Thread(target=watch)]
@@ -100,7 +115,7 @@ def measure(bare: Bare, table: str, rows: int, statement: str) -> tuple[float, i
             thread.start()
         try:
             db.execute("SET TimeZone = 'UTC'")
-            db.execute(statement.replace("@", table))
+            db.execute(statement.replace("@", table).replace("ROWS", str(rows)))
             time.sleep(1)
             assert threads[0].is_alive(), "the writer has failed"
         finally:

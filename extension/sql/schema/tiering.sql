@@ -174,10 +174,15 @@ ALTER TABLE coldfront.row_pass
     -- The heap is being shrunk so that there is room for more batches, and the moved rows for which that has been done.
     ADD COLUMN IF NOT EXISTS awaits_space boolean NOT NULL DEFAULT false,
     ADD COLUMN IF NOT EXISTS rows_shrunk bigint NOT NULL DEFAULT 0,
+    -- The delta's count of changed cold rows when the pass began, and its growth since the previous pass began.
+    ADD COLUMN IF NOT EXISTS cold_changes bigint,
+    ADD COLUMN IF NOT EXISTS rows_drained bigint NOT NULL DEFAULT 0,
     DROP CONSTRAINT IF EXISTS row_pass_phase_check,
     ADD CONSTRAINT row_pass_phase_check
         CHECK (phase IN ('copying rows', 'building indexes', 'catching up', 'verifying rows', 'restoring rows',
                          'moving rows', 'shrinking the heap', 'rebuilding indexes', 'done'));
+-- The count is unknown for the passes of earlier releases.
+ALTER TABLE coldfront.row_pass ALTER cold_changes SET DEFAULT 0;
 COMMENT ON TABLE coldfront.row_pass IS 'Progress of the archiver on tables that are tiered by rows';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.row_pass TO coldfront_admin;
 

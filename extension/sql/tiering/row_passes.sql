@@ -57,6 +57,7 @@ DECLARE
     v_entry  coldfront.tiered_views;
     v_cutoff text;
     v_moved  text;
+    v_before bigint;
 BEGIN
     -- Only under an exclusive lock can the lake be hidden or revealed, or a first pass begin.
     PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table));
@@ -75,7 +76,7 @@ BEGIN
         PERFORM coldfront._set_lake_property(v_entry.iceberg_table, 'coldfront.cutoff', v_cutoff);
     END IF;
     DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase IN ('restoring rows', 'done')
-    RETURNING coalesce(moved_below, v_cutoff) INTO v_moved;
+    RETURNING coalesce(moved_below, v_cutoff), cold_changes INTO v_moved, v_before;
     UPDATE coldfront.partition_config AS c SET restores_rows = false
       FROM coldfront._row_lifecycle(p_table) AS l
      WHERE (c.schema_name, c.table_name) = (l.schema_name, l.table_name)
@@ -89,9 +90,14 @@ BEGIN
        AND ((moved_below IS DISTINCT FROM v_cutoff AND NOT awaits_space)
             OR EXISTS (SELECT FROM coldfront.archive_failure JOIN coldfront._row_lifecycle(p_table)
                                                              USING (schema_name, table_name)));
-    INSERT INTO coldfront.row_pass (iceberg_table, blocks, bytes_before, moved_below)
-    VALUES (v_entry.iceberg_table, pg_relation_size(p_table) / current_setting('block_size')::integer,
-            pg_total_relation_size(p_table), v_moved)
+    -- A backfill in small batches sends each cold row through the hot tier, from which drains remove it again. The
+    -- statistics only estimate that number, and a crash resets them.
+    INSERT INTO coldfront.row_pass (iceberg_table, blocks, bytes_before, moved_below, cold_changes, rows_drained)
+    SELECT v_entry.iceberg_table, pg_relation_size(p_table) / block, bytes, v_moved, changes,
+           CASE WHEN bytes / block > coldfront._pages_worth_a_lock() THEN greatest(changes - v_before, 0) ELSE 0 END
+      FROM (SELECT current_setting('block_size')::integer, pg_total_relation_size(p_table),
+                   coalesce(pg_stat_get_tuples_updated(coldfront._delta(v_entry.foreign_table)), 0))
+           AS s (block, bytes, changes)
         ON CONFLICT DO NOTHING;
     SELECT pass_id, phase INTO pass, in_phase FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table;
 END
@@ -220,7 +226,8 @@ CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass, p_pass bi
            (phase, finished_at)
            = (SELECT n, CASE WHEN n = 'done' THEN clock_timestamp() END
                 FROM coalesce(CASE WHEN p.phase = 'moving rows'
-                                        AND p.rows_moved - p.rows_copied > greatest(c.reltuples, 1000)
+                                        AND greatest(p.rows_moved - p.rows_copied, p.rows_drained)
+                                            > greatest(c.reltuples, 1000)
                                        THEN 'shrinking the heap'
                                    WHEN p.phase = 'shrinking the heap' THEN 'rebuilding indexes' END, 'done') AS n)
       FROM pg_class AS c

@@ -45,7 +45,7 @@ impl<'a> FileLock<'a> {
     }
 
     /// Returns the other transaction whose bulk write has locked the row.
-    pub fn bulk_holder(&self) -> Option<pg_sys::TransactionId> {
+    pub fn bulk_holder(&self) -> Option<lock_bitmaps::Holder> {
         lock_bitmaps::holder(self.delta.oid(), self.file, self.position)
     }
 
@@ -54,8 +54,9 @@ impl<'a> FileLock<'a> {
         loop {
             self.acquire_unchecked();
             // A bulk write may move its rows to the delta before it commits, so its locks are checked first.
+            let find = || self.bulk_holder().map(|holder| holder.xid).or_else(|| self.delta_writer());
             // SAFETY: the result is a transaction ID.
-            let writer = unsafe { in_temporary_context(|| self.bulk_holder().or_else(|| self.delta_writer())) };
+            let writer = unsafe { in_temporary_context(find) };
             let Some(writer) = writer else {
                 return true;
             };

@@ -32,11 +32,11 @@ impl<'a> Copies<'a> {
         // A deferred check skips a row that has moved by then, and a running statement would skip it too.
         table.check_not_in_use(c"drain");
         Locks::of(table).widen();
-        Self::for_new_heap(table)
+        Self::for_new_rows(table)
     }
 
-    /// Like [`Self::open`], for a heap that no other session uses yet.
-    pub fn for_new_heap(table: Rel<'a>) -> Self {
+    /// Like [`Self::open`], if no row leaves the heap, or no other session uses it yet.
+    pub fn for_new_rows(table: Rel<'a>) -> Self {
         // SAFETY: the table is open, and zeroes are the initial state of a result relation.
         unsafe {
             let target = pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast();

@@ -16,7 +16,10 @@ use std::collections::HashMap;
 use pgrx::{itemptr::item_pointer_get_both, pg_sys};
 
 use super::{
-    bulk::write_list,
+    bulk::{
+        lock_bitmaps::{self, Holder},
+        write_list,
+    },
     file_lock::FileLock,
     layout::{
         COLUMNS, FILE, INDEX_COLUMNS, KEY_HASH, NUMBER, POSITION, SUCCESSOR, attribute, is_in_table, timeline_bits,
@@ -141,23 +144,40 @@ impl Stubs<'_> {
             let xid = pg_sys::TransactionId::from(xact::current_id() as u32);
             return Lock::Changed(Tombstone { successor: None, xid, own_command: write_list::replaced_by(id) });
         }
+        self.lock_stub(id, key_hash, mode, wait)
+    }
+
+    /// Like [`Self::lock`], whatever the bulk writes of this transaction have done to the row.
+    fn lock_stub(
+        &self,
+        id: u64,
+        key_hash: i64,
+        mode: pg_sys::LockTupleMode::Type,
+        wait: pg_sys::LockWaitPolicy::Type,
+    ) -> Lock {
+        // A bulk write cannot lock a row that has a stub, so its bit has to be checked only once.
+        let mut is_checked = false;
         loop {
             interrupts::serve();
-            let Some(stub) = self.newest(id) else {
-                match self.create(id, key_hash) {
-                    Some(_) if wait != pg_sys::LockWaitPolicy::LockWaitBlock => return Lock::WouldBlock,
-                    Some(holder) => xact::wait_for(holder),
-                    None => {}
+            let holder = match self.newest(id) {
+                None => self.create(id, key_hash, mode),
+                Some(Stub { tombstone: Some(tombstone), .. }) => {
+                    return Lock::Changed(self.first_change(id, tombstone));
                 }
-                continue;
+                Some(_) if !is_checked && mode != pg_sys::LockTupleMode::LockTupleKeyShare => {
+                    rowid::resolve(id, |file, position| lock_bitmaps::holder(self.0.oid(), file, position))
+                }
+                Some(stub) => match self.lock_tuple(stub.at, mode, wait) {
+                    pg_sys::TM_Result::TM_WouldBlock => return Lock::WouldBlock,
+                    pg_sys::TM_Result::TM_Ok => return Lock::Held(stub),
+                    _ => continue,
+                },
             };
-            if let Some(tombstone) = stub.tombstone {
-                return Lock::Changed(self.first_change(id, tombstone));
-            }
-            match self.lock_tuple(stub.at, mode, wait) {
-                pg_sys::TM_Result::TM_WouldBlock => return Lock::WouldBlock,
-                pg_sys::TM_Result::TM_Ok => return Lock::Held(stub),
-                _ => {}
+            is_checked = holder.is_none();
+            match holder {
+                Some(_) if wait != pg_sys::LockWaitPolicy::LockWaitBlock => return Lock::WouldBlock,
+                Some(holder) => xact::wait_for(holder.xid),
+                None => {}
             }
         }
     }
@@ -217,12 +237,12 @@ impl Stubs<'_> {
     }
 
     /// Inserts the stub of a row, unless another transaction has just done so. Returns the transaction whose bulk write has
-    /// locked the row, if any, which then gets no stub.
-    fn create(&self, id: u64, key_hash: i64) -> Option<pg_sys::TransactionId> {
+    /// a lock on the row that conflicts with `mode`, if any. The row then gets no stub.
+    fn create(&self, id: u64, key_hash: i64, mode: pg_sys::LockTupleMode::Type) -> Option<Holder> {
         let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
         let lock = FileLock::new(self.0, &file, position);
         lock.acquire_unchecked();
-        let holder = lock.bulk_holder();
+        let holder = lock.bulk_holder().filter(|holder| holder.conflicts_with(mode));
         if holder.is_none() && self.newest(id).is_none() {
             let location = Location::new(&file, position);
             let fields = location.stub(key_hash);
@@ -241,6 +261,16 @@ impl Stubs<'_> {
     /// Inserts the tombstone of a row that a bulk write has locked, and that therefore has no stub.
     pub(super) fn add_tombstone(&self, id: u64, successor: Option<Successor>, command: u32) {
         self.insert_tombstone(Location::of(id), self.next_number(), successor, command);
+    }
+
+    /// Like [`Self::add_tombstone`], for an update that keeps the keys. Other transactions may hold FOR KEY SHARE locks on the
+    /// row, or take them before this one ends, so it needs a stub.
+    pub(super) fn add_update(&self, id: u64, successor: Successor, command: u32) {
+        let (mode, wait) = (pg_sys::LockTupleMode::LockTupleNoKeyExclusive, pg_sys::LockWaitPolicy::LockWaitBlock);
+        let Lock::Held(stub) = self.lock_stub(id, successor.1, mode, wait) else {
+            unreachable!("no other transaction can change a row that a bulk write has locked")
+        };
+        self.remove_row(id, stub, Some(successor), command);
     }
 
     /// Inserts a tombstone for a location that has no stub.

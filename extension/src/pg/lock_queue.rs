@@ -65,6 +65,19 @@ pub fn acquire(request: &Request) -> Result<(), Blocker> {
     keep_trying(request, &mut delay).inspect_err(|_| delay.save())
 }
 
+/// Makes one attempt to `take` a lock whose holders may be waiting for this transaction, without causing a deadlock.
+///
+/// It joins the queue only if all current holders end within `queue_time`, which one that waits for this transaction cannot.
+/// A later holder checks for a deadlock only after the request has been withdrawn.
+pub fn try_after_holders(tag: LOCKTAG, mode: u32, queue_time: Duration, take: impl FnOnce()) -> bool {
+    // SAFETY: only the backend's single thread accesses this variable.
+    let time = queue_time.min(Duration::from_millis(unsafe { pg_sys::DeadlockTimeout }.unsigned_abs().into()) / 4);
+    let (end, holders) = (Instant::now() + time, holders(&[tag], mode));
+    poll(end, || holders.iter().all(|holder| has_ended(*holder, false)))
+        && Instant::now() < end
+        && subxact::attempt(|| until(Instant::now() + time, take)).is_some()
+}
+
 /// Identifies a request, whatever the order of its locks is.
 fn key(request: &Request) -> u64 {
     let hash = |tag: &LOCKTAG| {

@@ -233,6 +233,19 @@ pub fn try_rows_xact(table_ref: &str) -> bool {
     try_advisory_xact(key("coldfront_rows:", table_ref))
 }
 
+/// Like [`try_rows_xact`], but also succeeds if short transactions overlap without a gap. Others queue for at most
+/// `queue_time`.
+pub fn try_rows_xact_in_turn(table_ref: &str, queue_time: Duration) -> bool {
+    let take = || rows_xact(table_ref, true);
+    try_rows_xact(table_ref)
+        || lock_queue::try_after_holders(
+            tag(key("coldfront_rows:", table_ref)),
+            pg_sys::ExclusiveLock,
+            queue_time,
+            take,
+        )
+}
+
 /// Runs `f` if no other transaction may have changed or locked rows of a table. None can begin to until it returns.
 pub fn if_only_writer<T>(table_ref: &str, f: impl FnOnce() -> T) -> Option<T> {
     let result = try_rows_xact(table_ref).then(f)?;

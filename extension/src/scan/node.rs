@@ -71,8 +71,7 @@ impl ScanNode {
         for table in &tables {
             stale_snapshot::refuse_later_snapshot(table.foreign_table, estate.snapshot()).or_raise();
         }
-        let command = estate.snapshot().command();
-        let view = |table: &ScanTable| View::new(table.delta, command, false).or_raise();
+        let view = |table: &ScanTable| View::new(table.delta, estate.snapshot(), false).or_raise();
         let is_nested = views.is_some();
         let views = views.unwrap_or_else(|| tables.iter().map(view).collect());
         shared::join(estate.as_ptr() as usize);

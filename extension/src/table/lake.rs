@@ -10,7 +10,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::{row_cutoff::RowCutoff, table::Table, table_changes, tier_tree::Cutoff},
-    delta::{self, heap_part, stubs::Stubs},
+    delta::{self, heap_part, stale_snapshot, stubs::Stubs},
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
     mesh,
@@ -193,8 +193,25 @@ impl Lake {
         }
         self.has_timeline.set(true);
         if self.is_on_path_lake {
-            drain_later(self);
+            self.drain_later();
         }
+    }
+
+    /// Has the table drained when no statement is running any more.
+    pub(super) fn drain_later(self: &Rc<Self>) {
+        DUE.with_borrow_mut(|due| {
+            if due.iter().all(|other| other.table != self.table) {
+                due.push(self.clone());
+            }
+        });
+    }
+
+    /// Whether the transaction has locked the table against all others and has changed its Iceberg table, as ALTER TABLE
+    /// does, and may drain it.
+    pub(super) fn is_being_migrated(&self) -> bool {
+        !xact::uses_transaction_snapshot()
+            && stale_snapshot::is_locked_exclusively(self.table)
+            && session::with(|s| s.txn.write_locks().contains(&self.cold.table))
     }
 
     /// Whether a snapshot sees every cold row that exists now.
@@ -213,13 +230,4 @@ fn missing(table: pg_sys::Oid) -> Error {
         "Restore a dump of the whole database with its data. To keep only the rows that were restored, run ALTER TABLE … \
          RESET (has_cold_rows).",
     )
-}
-
-/// Notes a write to a table that drains at COMMIT.
-fn drain_later(lake: &Rc<Lake>) {
-    DUE.with_borrow_mut(|due| {
-        if due.iter().all(|other| other.table != lake.table) {
-            due.push(lake.clone());
-        }
-    });
 }

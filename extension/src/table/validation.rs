@@ -1,6 +1,7 @@
 //! Validates the keys of a real table against rows that did not pass through the executor, and reads such rows for DDL.
 
 pub mod duplicates;
+pub(super) mod index_entries;
 pub mod index_rows;
 
 use std::ptr::null_mut;

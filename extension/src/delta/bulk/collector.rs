@@ -1,6 +1,10 @@
 //! Collects the rows of a running statement in a bulk write, and begins to upload them once they reach the threshold.
 
-use std::{cell::Cell, rc::Rc, time::Instant};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Instant,
+};
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{Spi, pg_sys};
@@ -8,6 +12,7 @@ use pgrx::{Spi, pg_sys};
 use super::{
     consumers,
     row_locks::RowLocks,
+    spool::Spool,
     write::{self, BulkWrite, Phase},
     write_list::{self, WRITES},
 };
@@ -15,7 +20,7 @@ use crate::{
     catalog::lake,
     engine::{row_batches::RowBatches, row_set::RowSet, rowid, session},
     error::{Error, OrRaise, Result},
-    pg::{handles::Slot, locks, privilege, subxact, xact},
+    pg::{catalog, handles::Slot, locks, privilege, subxact, xact},
     txn::{
         self,
         row_sender::{ModifyKind, WritePlan},
@@ -55,8 +60,9 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// The plan has all columns of the table.
+    /// The plan has all columns of the table. An UPDATE must not add a row whose keys it changes.
     pub fn new(storage: Storage, plan: WritePlan, command: u32, missing_rows: u64) -> Self {
+        let has_indexes = || catalog::with_relation(storage.heap_part, pg_sys::NoLock, |it| !it.indexes().is_empty());
         let write = Rc::new(BulkWrite {
             table: plan.table.clone(),
             foreign_table: storage.foreign_table,
@@ -64,6 +70,7 @@ impl Collector {
             heap_part: storage.heap_part,
             is_on_path_lake: storage.is_on_path_lake,
             kind: plan.kind,
+            keeps_keys: plan.kind == ModifyKind::Update && has_indexes(),
             command,
             subxact: xact::current_subxact(),
             began: Instant::now(),
@@ -71,11 +78,12 @@ impl Collector {
             settled: Cell::default(),
             rows: Cell::default(),
             replaced: Default::default(),
-            spool: Default::default(),
+            spool: RefCell::new(Spool::compressed()),
             upload: Default::default(),
             files: Default::default(),
             is_referenced: Cell::default(),
             numbers: Default::default(),
+            readers: Default::default(),
         });
         let checker = RowBatches::new(plan.columns.clone(), false);
         Self { plan, write, checker, locks: None, missing_rows }
@@ -86,6 +94,11 @@ impl Collector {
         self.write.is_open()
     }
 
+    /// Whether the statement has enough rows for data files, and has sent them to the engine.
+    pub fn is_staged(&self) -> bool {
+        self.write.phase.get() == Phase::Staged && self.write.is_pending()
+    }
+
     /// Whether no transaction, not even this one, can have locked a row of the table.
     fn needs_no_locks(&self) -> bool {
         self.write.is_on_path_lake && !xact::has_id()
@@ -93,7 +106,7 @@ impl Collector {
 
     fn locks(&mut self) -> Option<&mut RowLocks> {
         if self.locks.is_none() {
-            self.locks = RowLocks::new(&self.plan.table, self.write.delta);
+            self.locks = RowLocks::new(&self.plan.table, self.write.delta, self.write.keeps_keys);
         }
         self.locks.as_mut()
     }
@@ -123,7 +136,7 @@ impl Collector {
 
         let bytes = row.map_or(Ok(1), |row| self.write.spool.borrow_mut().push(id, row))?;
         if self.plan.kind != ModifyKind::Insert {
-            self.write.replaced.borrow_mut().insert(id);
+            Rc::make_mut(&mut self.write.replaced.borrow_mut()).insert(id);
         }
         self.count(1, bytes.div_ceil(ROW_UNIT_BYTES) as u64)
     }
@@ -141,7 +154,7 @@ impl Collector {
             for file in rows.files() {
                 write_list::mark_referenced(file);
             }
-            self.write.replaced.borrow_mut().add_all(&rows);
+            Rc::make_mut(&mut self.write.replaced.borrow_mut()).add_all(&rows);
             self.count(rows.len(), rows.len())?;
         }
         Ok(rows)

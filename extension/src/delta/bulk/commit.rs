@@ -1,7 +1,7 @@
 //! Adds bulk writes to their Iceberg tables at COMMIT or in a drain, and materializes them if that is not possible.
 //!
-//! COMMIT polls for its locks and gives up after a while, so it cannot cause a deadlock. Only a write that cannot be
-//! materialized has to wait.
+//! COMMIT waits for its locks only briefly each time, and gives up after a while, so it cannot cause a deadlock. Only a
+//! write that cannot be materialized has to wait.
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +19,7 @@ use crate::{
     delta::{drain, search},
     engine::session,
     error::{OrRaise, Result},
+    gucs,
     pg::{config, interrupts, locks, subxact, xact},
     txn::{self, row_sender::ModifyKind},
 };
@@ -33,6 +34,17 @@ const POLL_MS: i64 = 2;
 /// Writes all pending rows to their deltas.
 pub fn materialize_all() -> Result<()> {
     select(BulkWrite::is_pending).iter().try_for_each(|write| xact::with_snapshot(|| write.materialize()))
+}
+
+/// Writes the pending updates of a table to its heap part, where a search for a conflict can find their new versions.
+pub fn materialize_updates(delta: pg_sys::Oid) -> Result<()> {
+    for write in pending(delta).iter().filter(|write| write.kind == ModifyKind::Update) {
+        if write.seal()? {
+            log_fallback(&write.table, "a later statement of the transaction looks for conflicts with its rows");
+        }
+        write.materialize()?;
+    }
+    Ok(())
 }
 
 /// Settles the pending writes of a delta that is about to be drained. Returns the number of rows that bypassed it.
@@ -122,7 +134,7 @@ fn lock(table: &str, delta: pg_sys::Oid) -> Result<bool> {
     let must_drain =
         write_list::has_changes(delta) || session::with(|s| s.txn.delta_writes().iter().any(|(own, _)| *own == delta));
     let drains = match must_drain {
-        true => poll(deadline, || locks::try_rows_xact(table)),
+        true => poll(deadline, || locks::try_rows_xact_in_turn(table, gucs::maintenance::lock_queue_time())),
         false => search::has_stored_rows(delta) && locks::try_rows_xact(table),
     };
     if (drains || !must_drain) && poll(deadline, || locks::try_advisory_xact(locks::key_of(table))) {

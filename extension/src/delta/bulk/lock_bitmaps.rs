@@ -14,9 +14,24 @@ use crate::pg::{
 };
 
 /// A bitmap of this size is never TOASTed, so it occupies the last bytes of its tuple.
-pub(super) const BITMAP_BYTES: usize = 1024;
+const BITMAP_BYTES: usize = 1024;
 pub(super) const BITMAP_ROWS: u64 = BITMAP_BYTES as u64 * 8;
 const COUNTERS: usize = 251;
+const BITMAP_ATTRIBUTE: i16 = 2;
+
+/// Another transaction whose bulk write has locked a row.
+#[derive(Clone, Copy)]
+pub struct Holder {
+    pub xid: pg_sys::TransactionId,
+    /// The lock is that of an UPDATE which keeps the row's keys, so it does not conflict with FOR KEY SHARE.
+    pub keeps_key: bool,
+}
+
+impl Holder {
+    pub fn conflicts_with(self, mode: pg_sys::LockTupleMode::Type) -> bool {
+        !self.keeps_key || mode != pg_sys::LockTupleMode::LockTupleKeyShare
+    }
+}
 
 /// The number of row locks that have been requested. Deltas may share a counter.
 struct Requests([AtomicU64; COUNTERS]);
@@ -49,6 +64,13 @@ pub(super) fn lock_table() -> Option<pg_sys::Oid> {
     Some(own_relations::oid("coldfront", "bulk_lock")).filter(|oid| *oid != 0).map(Into::into)
 }
 
+/// Returns the value for a new bitmap, which begins with the mode of its locks.
+pub(super) fn empty_bitmap(keeps_key: bool) -> [u8; BITMAP_BYTES + 1] {
+    let mut value = [0; BITMAP_BYTES + 1];
+    value[0] = keeps_key.into();
+    value
+}
+
 /// Returns the offset of a row's byte in a tuple of this size, and the mask of its bit. A lock on a whole file has no bitmap.
 pub(super) fn bit(tuple_bytes: u32, row: u64) -> Option<(usize, u8)> {
     let start = (tuple_bytes as usize).checked_sub(BITMAP_BYTES)?;
@@ -64,8 +86,9 @@ fn locks_row(tuple: Tuple<'_>, position: i64) -> bool {
     })
 }
 
-/// Returns the other transaction that has locked a row, if any. The caller holds the row's `FileLock`.
-pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<pg_sys::TransactionId> {
+/// Returns the other transaction that has locked a row, if any. The answer stays true only while the caller holds the row's
+/// `FileLock`, or while the row has a stub.
+pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<Holder> {
     // Either a bulk write notices this increment, or it has set its bit before the search below.
     requests(delta).fetch_add(1, SeqCst);
     let (table, index) = (lock_table()?, own_relations::oid("coldfront", "bulk_lock_key").into());
@@ -76,7 +99,9 @@ pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<pg_sys::T
                 KeyScan::begin(table.get(), Some(index), Some(dirty), &[Key::bigint(1, key(delta, file, part))]);
             while let Some(tuple) = scan.next() {
                 if locks_row(tuple, position) {
-                    return Some(dirty.xmin()).filter(|xid| *xid != pg_sys::InvalidTransactionId);
+                    let keeps_key = tuple.bytes(BITMAP_ATTRIBUTE).and_then(<[u8]>::first) == Some(&1);
+                    return Some(Holder { xid: dirty.xmin(), keeps_key })
+                        .filter(|holder| holder.xid != pg_sys::InvalidTransactionId);
                 }
             }
             None

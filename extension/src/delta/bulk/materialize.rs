@@ -4,14 +4,15 @@ use pgrx::pg_sys;
 
 use super::write::BulkWrite;
 use crate::{
-    delta::{heap_part, row_identity, stubs::Stubs},
-    engine::{rowid, session, transaction::Amount},
+    delta::{heap_part, row_copies::Copies, row_identity, stubs::Stubs},
+    engine::{row_set::RowSet, rowid, session, transaction::Amount},
     error::{Error, Result},
     pg::{
         catalog,
         handles::{OpenRel, Rel, Slot},
-        interrupts,
+        internals, interrupts,
         memory::RowMemory,
+        privilege,
         statistics::{self, Counter},
         xact,
     },
@@ -27,10 +28,21 @@ impl BulkWrite {
             return Err(Error::EngineLost { cause });
         }
         let (table, mut written) = (OpenRel::table(self.heap_part, pg_sys::RowExclusiveLock), Amount::default());
-        Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| {
-            // SAFETY: the spool has the row type of the heap part. The rows are only inserted and counted.
-            unsafe { self.add_each(|id, row| self.add_to_real_table(table.get(), stubs, (id, row), &mut written)) }
-        })?;
+        let mut add_all = |indexes: Option<&Copies<'_>>| {
+            Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| {
+                let parts = (table.get(), indexes, stubs);
+                // SAFETY: the spool has the row type of the heap part. The rows are only inserted and counted.
+                unsafe { self.add_each(|id, row| self.add_to_real_table(parts, (id, row), &mut written)) }
+            })
+        };
+        match self.kind == ModifyKind::Update && !table.get().indexes().is_empty() {
+            // The expressions of indexes are the owner's code.
+            true => privilege::as_restricted_owner(table.get().class().relowner, || {
+                let indexes = Copies::for_new_rows(table.get());
+                add_all(Some(&indexes)).map(|()| indexes.close())
+            }),
+            false => add_all(None),
+        }?;
         session::with(|s| s.txn.add_delta_write(self.delta, written));
         drop(table);
         // TOAST rows have received the current command, which could not delete them.
@@ -45,45 +57,52 @@ impl BulkWrite {
     /// # Safety
     /// `add` meets the condition of [`RowMemory::run`].
     unsafe fn add_each(&self, mut add: impl FnMut(u64, Option<Slot<'_>>) -> Option<u64>) -> Result<()> {
-        let (mut numbers, mut memory) = (self.numbers.borrow_mut(), RowMemory::new());
+        let mut memory = RowMemory::new();
         let mut add = |id, row: Option<Slot<'_>>| {
             interrupts::serve();
             // SAFETY: the condition on `add` is the same.
-            numbers.extend(unsafe { memory.run(|| add(id, row)) });
+            let number = unsafe { memory.run(|| add(id, row)) };
+            self.numbers.borrow_mut().extend(number);
             Ok(())
         };
         match self.spool.borrow().is_empty() {
-            true => self.replaced.borrow().clone().into_ids().try_for_each(|id| add(id, None)),
+            true => RowSet::clone(&self.replaced.borrow()).into_ids().try_for_each(|id| add(id, None)),
             false => self.replay(|id, row| add(id, Some(row))),
         }
     }
 
-    /// Returns the ID of the new row, if there is one. A table with indexes has no bulk write with new rows.
+    /// Returns the ID of the new row, if there is one. A table with indexes has no bulk INSERT that can be materialized.
     ///
     /// # Safety
     /// `row` has the table's row type.
     unsafe fn add_to_real_table(
         &self,
-        table: Rel<'_>,
-        stubs: &Stubs<'_>,
+        (table, indexes, stubs): (Rel<'_>, Option<&Copies<'_>>, &Stubs<'_>),
         (id, row): (u64, Option<Slot<'_>>),
         written: &mut Amount,
     ) -> Option<u64> {
         written.rows += 1;
         let at = row.map(|row| {
-            assert!(table.indexes().is_empty(), "DDL settles the bulk writes of its table");
+            assert!(indexes.is_some() || table.indexes().is_empty(), "DDL settles the bulk writes of its table");
             // A publication that is newer than an UPDATE must not send its rows as insertions.
             let options = if self.kind == ModifyKind::Update { pg_sys::HEAP_INSERT_NO_LOGICAL } else { 0 };
             // SAFETY: the row has the table's row type.
             let stored = unsafe { heap_part::insert(table, row, self.command, options) };
+            if let Some(indexes) = indexes {
+                // The keys are not new, so the lake is not asked.
+                // SAFETY: the storage of the table has heap's format, and an error unwinds.
+                unsafe { internals::as_heap(table, || indexes.index(stored)) };
+            }
             written.bytes += u64::from(stored.header().bytes);
             // The row was counted when it was collected.
             statistics::count(table, Counter::Inserted, -1);
             stored.tid()
         });
         if self.kind != ModifyKind::Insert {
-            let hash = row.map(|row| row_identity::of(table, row).hash);
-            stubs.add_tombstone(id, at.zip(hash), self.command);
+            match at.zip(row.map(|row| row_identity::of(table, row).hash)) {
+                Some(successor) if self.keeps_keys => stubs.add_update(id, successor, self.command),
+                successor => stubs.add_tombstone(id, successor, self.command),
+            }
         }
         at.map(rowid::of_delta)
     }

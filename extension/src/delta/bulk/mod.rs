@@ -17,6 +17,8 @@ mod write;
 pub(super) mod write_list;
 
 pub use collector::{Collector, Storage, direct_rows};
-pub use commit::{before_drain, commit, materialize_all, settle};
-pub use view::View;
-pub use write_list::{discard, forget_from, has_changes, has_pending, has_written, is_staged, replaced_by, rows};
+pub use commit::{before_drain, commit, materialize_all, materialize_updates, settle};
+pub use view::{View, disagreements, hides};
+pub use write_list::{
+    discard, forget_from, has_changes, has_pending, has_written, is_staged, keeps_key, replaced_by, rows,
+};

@@ -9,13 +9,16 @@
 //!
 //! A bit is normally set under the row's [`FileLock`]. That step is skipped while a counter in shared memory shows that
 //! nobody has asked for such a lock since the transaction was found to be the table's only writer.
+//!
+//! An UPDATE that keeps the keys admits FOR KEY SHARE, as on a heap. Otherwise a backfill would stop every insert that
+//! refers to one of its rows. Such a row can thus get a stub after its bit, so a stronger lock on a stub checks the bit too.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst};
 
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
-use super::lock_bitmaps::{BITMAP_BYTES, BITMAP_ROWS, bit, key, lock_table, requests};
+use super::lock_bitmaps::{BITMAP_ROWS, bit, empty_bitmap, key, lock_table, requests};
 use crate::{
     delta::{file_lock::FileLock, search},
     engine::{row_set::RowSet, rowid},
@@ -28,6 +31,7 @@ pub struct RowLocks {
     relation: pg_sys::Oid,
     delta: pg_sys::Oid,
     table: String,
+    keeps_keys: bool,
     bitmaps: BTreeMap<u64, pg_sys::ItemPointerData>,
     /// The request counter and the rows to which the delta referred, as of a moment without other writers.
     alone: Option<(u64, RowSet)>,
@@ -36,11 +40,12 @@ pub struct RowLocks {
 }
 
 impl RowLocks {
-    pub fn new(table: &TableRef, delta: pg_sys::Oid) -> Option<Self> {
+    pub fn new(table: &TableRef, delta: pg_sys::Oid, keeps_keys: bool) -> Option<Self> {
         let relation = lock_table()?;
         // The lock keeps the bitmaps in place until the transaction ends.
         locks::relation_to_write(relation);
-        Some(Self { relation, delta, table: table.to_string(), bitmaps: BTreeMap::new(), alone: None, misses: 0 })
+        let table = table.to_string();
+        Some(Self { relation, delta, table, keeps_keys, bitmaps: BTreeMap::new(), alone: None, misses: 0 })
     }
 
     /// Locks a row, waiting for other writers. Returns false if a delta row refers to it.
@@ -91,7 +96,7 @@ impl RowLocks {
     fn set(&mut self, id: u64, is_locked: bool) {
         let t_self = self.bitmaps.get(&(id / BITMAP_ROWS)).copied().unwrap_or_else(|| {
             let key = rowid::resolve(id, |file, position| key(self.delta, file, Some(position)));
-            let new = self.insert(key, &[0; BITMAP_BYTES]);
+            let new = self.insert(key, &empty_bitmap(self.keeps_keys));
             *self.bitmaps.entry(id / BITMAP_ROWS).or_insert(new)
         });
         // SAFETY: the pin keeps the tuple in place, and it is changed under an exclusive content lock, whose release is

@@ -29,9 +29,18 @@ thread_local! {
 /// A record consists of a row ID, the length of a tuple in words, and the tuple. Using words keeps tuples aligned.
 #[derive(Default)]
 pub struct Spool {
-    /// The file, offset and length in words of each block that has left memory.
-    blocks: Vec<(Rc<File>, u64, usize)>,
+    blocks: Vec<Block>,
     buffer: Vec<u64>,
+    /// The blocks are compressed, so single rows cannot be read.
+    is_compressed: bool,
+}
+
+/// Records that have left memory.
+struct Block {
+    file: Rc<File>,
+    offset: u64,
+    stored_bytes: usize,
+    words: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -41,6 +50,11 @@ pub struct Position {
 }
 
 impl Spool {
+    /// Returns a spool that can only be [replayed](Self::replay), and needs much less space than a heap with its rows.
+    pub fn compressed() -> Self {
+        Self { is_compressed: true, ..Self::default() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.blocks.is_empty() && self.buffer.is_empty()
     }
@@ -78,9 +92,10 @@ impl Spool {
 
     /// Returns one row as a composite datum.
     pub fn read(&self, position: Position) -> Result<Vec<u64>> {
+        assert!(!self.is_compressed, "a compressed block is only read as a whole");
         let read = |skipped: usize, length: usize| {
             let start = position.word as usize + skipped;
-            let Some((file, offset, _)) = self.blocks.get(position.block as usize) else {
+            let Some(Block { file, offset, .. }) = self.blocks.get(position.block as usize) else {
                 return Ok(self.buffer[start..start + length].to_vec());
             };
             let mut words = vec![0; length];
@@ -102,10 +117,26 @@ impl Spool {
     fn write_block(&mut self) -> io::Result<()> {
         let file = FILE.with_borrow(Weak::upgrade).map_or_else(create, Ok)?;
         let offset = (&*file).stream_position()?;
-        (&*file).write_all(as_bytes(&mut self.buffer))?;
-        self.blocks.push((file, offset, self.buffer.len()));
+        let (words, bytes) = (self.buffer.len(), as_bytes(&mut self.buffer));
+        let compressed = self.is_compressed.then(|| lz4_flex::block::compress(bytes));
+        let stored = compressed.as_deref().unwrap_or(bytes);
+        (&*file).write_all(stored)?;
+        self.blocks.push(Block { file, offset, stored_bytes: stored.len(), words });
         self.buffer.clear();
         Ok(())
+    }
+
+    fn read_block(&self, block: &Block) -> io::Result<Vec<u64>> {
+        let mut words = vec![0; block.words];
+        if self.is_compressed {
+            let mut stored = vec![0; block.stored_bytes];
+            block.file.read_exact_at(&mut stored, block.offset)?;
+            lz4_flex::block::decompress_into(&stored, as_bytes(&mut words))
+                .map_err(|error| io::Error::other(error.to_string()))?;
+        } else {
+            block.file.read_exact_at(as_bytes(&mut words), block.offset)?;
+        }
+        Ok(words)
     }
 
     /// Calls `visit` with the ID and the values of each row.
@@ -127,10 +158,8 @@ impl Spool {
             }
             Ok(())
         };
-        for (file, offset, length) in &self.blocks {
-            let mut words = vec![0; *length];
-            file.read_exact_at(as_bytes(&mut words), *offset).map_err(failed)?;
-            visit_block(&words)?;
+        for block in &self.blocks {
+            visit_block(&self.read_block(block).map_err(failed)?)?;
         }
         visit_block(&self.buffer)
     }

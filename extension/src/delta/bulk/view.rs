@@ -1,59 +1,109 @@
 //! The bulk writes that a scan sees.
+//!
+//! A scan that has begun to read a write from its staged files cannot change to the heap part. If the write is materialized
+//! meanwhile, as by an UPDATE between two fetches from a cursor, the cursor would return each of its rows twice. The copies
+//! are therefore [hidden](hides) from that scan's snapshot, which also covers PostgreSQL's own scans of a hot tier.
 
-use std::rc::Rc;
+use std::{cell::Cell, rc::Rc};
 
 use pgrx::pg_sys;
 
 use super::{
-    write::{self, BulkWrite},
-    write_list,
+    write::{self, BulkWrite, Reader},
+    write_list::{self, WRITES},
 };
 use crate::{
     engine::{row_set::RowSet, rowid},
     error::Result,
-    pg::config,
+    pg::{
+        config,
+        handles::{Slot, Snapshot},
+        xact,
+    },
     txn::row_sender::ModifyKind,
 };
 
-/// A view is fixed when its scan begins. If one of its writes is materialized later, the scan keeps reading the staged
-/// files and skips their copies in the delta.
+thread_local! {
+    static DISAGREEMENTS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// A view is fixed when its scan begins.
 #[derive(Clone, Default)]
-pub struct View(Vec<Rc<BulkWrite>>);
+pub struct View {
+    writes: Vec<Rc<BulkWrite>>,
+    /// The writes refer to this for as long as the view exists.
+    _reader: Option<Rc<Reader>>,
+}
 
 impl View {
-    /// Returns the view of a snapshot with this command ID. Writes that the scan cannot use are materialized.
-    pub fn new(delta: Option<pg_sys::Oid>, command: u32, changes_rows: bool) -> Result<Self> {
-        let mut visible = Vec::new();
+    /// Returns the view of an MVCC snapshot. Writes that the scan cannot use are materialized.
+    pub fn new(delta: Option<pg_sys::Oid>, snapshot: Snapshot<'_>, changes_rows: bool) -> Result<Self> {
+        let (mut writes, command) = (Vec::new(), snapshot.command());
         for write in write_list::select(|write| Some(write.delta) == delta && write.command < command) {
-            match write.settled.get() {
-                Some(settled) => visible.extend(settled.applied_by.filter(|by| *by >= command).map(|_| write)),
-                None if !write.seal()? => write.materialize()?,
-                None if changes_rows && must_stay_materializable(&write) => {
-                    write::log_fallback(&write.table, "a later statement of the transaction may change the same rows");
-                    write.materialize()?;
-                }
-                None => visible.push(write),
-            }
+            let is_staged = match write.settled.get().map(|settled| settled.applied_by) {
+                Some(Some(applied_by)) => applied_by >= command,
+                Some(None) => !changes_rows && write.is_read_with(snapshot),
+                None => stays_staged(&write, snapshot, changes_rows)?,
+            };
+            writes.extend(is_staged.then_some(write));
         }
-        Ok(Self(visible))
+        if writes.is_empty() {
+            return Ok(Self::default());
+        }
+        let reader = Rc::new(Reader { snapshot: snapshot.as_ptr(), subxact: xact::current_subxact() });
+        for write in &writes {
+            let mut readers = write.readers.borrow_mut();
+            readers.retain(|other| other.strong_count() > 0);
+            readers.push(Rc::downgrade(&reader));
+        }
+        Ok(Self { writes, _reader: Some(reader) })
     }
 
     /// Returns the inputs whose files the scan reads in addition to those of the table.
     pub fn inputs(&self) -> Vec<u64> {
-        self.0.iter().filter_map(|write| write.input()).collect()
+        self.writes.iter().filter_map(|write| write.input()).collect()
     }
 
-    /// Returns the rows that the writes have updated or deleted.
-    pub fn replaced(&self) -> RowSet {
-        let mut rows = RowSet::default();
-        self.0.iter().for_each(|write| rows.add_all(&write.replaced.borrow()));
+    /// Returns the rows that the writes have updated or deleted. A trigger may ask for them once for each such row.
+    pub fn replaced(&self) -> Rc<RowSet> {
+        let mut sets = self.writes.iter().map(|write| write.replaced.borrow().clone());
+        let mut rows = sets.next().unwrap_or_default();
+        sets.for_each(|more| Rc::make_mut(&mut rows).add_all(&more));
         rows
     }
 
     /// Whether a row of the heap part is the copy of a row in one of the staged files.
     pub fn has_original(&self, at: pg_sys::ItemPointerData) -> bool {
-        self.0.iter().any(|write| write.numbers.borrow().contains(rowid::of_delta(at)))
+        self.writes.iter().any(|write| write.numbers.borrow().contains(rowid::of_delta(at)))
     }
+}
+
+/// Materializes a pending write unless a new scan can read its staged files.
+fn stays_staged(write: &BulkWrite, snapshot: Snapshot<'_>, changes_rows: bool) -> Result<bool> {
+    if write.seal()? {
+        if !(changes_rows && must_stay_materializable(write)) {
+            return Ok(true);
+        }
+        write::log_fallback(&write.table, "a later statement of the transaction may change the same rows");
+    }
+    DISAGREEMENTS.set(DISAGREEMENTS.get() + u64::from(write.is_read_with(snapshot)));
+    write.materialize().map(|()| false)
+}
+
+/// Counts the scans that need the copies of a write, although they are hidden for another scan with the same snapshot. An
+/// executor during whose start this number changes must start again.
+pub fn disagreements() -> u64 {
+    DISAGREEMENTS.get()
+}
+
+/// Like [`View::has_original`], for a scan that has only a snapshot. It cannot fail.
+pub fn hides(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
+    let is_copy = |write: &Rc<BulkWrite>| {
+        write.heap_part == row.table()
+            && write.is_read_with(snapshot)
+            && write.numbers.borrow().contains(rowid::of_delta(row.tid()))
+    };
+    WRITES.with_borrow(|writes| writes.iter().any(is_copy))
 }
 
 /// A concurrent writer can force an UPDATE into the delta, and PREPARE TRANSACTION forces every write there. The rows

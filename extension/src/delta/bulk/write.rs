@@ -3,7 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
-    rc::Rc,
+    rc::{Rc, Weak},
     time::{Duration, Instant},
 };
 
@@ -22,7 +22,7 @@ use crate::{
     error::{Error, Result},
     mesh,
     pg::{
-        handles::{OpenRel, Slot},
+        handles::{OpenRel, Slot, Snapshot},
         xact,
     },
     txn::{joint, row_sender::ModifyKind},
@@ -44,6 +44,9 @@ pub struct BulkWrite {
     /// A failure of the lake is then an error instead of a reason to materialize the write.
     pub is_on_path_lake: bool,
     pub kind: ModifyKind,
+    /// The write updates a table that has indexes, and changes no unique key. Until it is settled, the former position of
+    /// each row stands for its keys.
+    pub keeps_keys: bool,
     pub command: u32,
     pub subxact: u32,
     pub began: Instant,
@@ -51,7 +54,7 @@ pub struct BulkWrite {
     pub settled: Cell<Option<Settled>>,
     pub rows: Cell<u64>,
     /// The rows of data files that the statement has updated or deleted.
-    pub replaced: RefCell<RowSet>,
+    pub replaced: RefCell<Rc<RowSet>>,
     pub spool: RefCell<Spool>,
     /// The input that the engine writes to data files. A DELETE has none.
     pub upload: RefCell<Option<RowBatches>>,
@@ -62,6 +65,15 @@ pub struct BulkWrite {
     pub is_referenced: Cell<bool>,
     /// The TIDs of the rows that materialization has created in the heap part.
     pub numbers: RefCell<RoaringTreemap>,
+    /// The scans that read the new rows from the staged files.
+    pub readers: RefCell<Vec<Weak<Reader>>>,
+}
+
+/// A scan, for as long as it exists.
+pub struct Reader {
+    /// This is only compared. All scans of an executor have the same one.
+    pub snapshot: pg_sys::Snapshot,
+    pub subxact: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -125,6 +137,11 @@ impl BulkWrite {
 
     pub fn has_file(&self, first_row: u64) -> bool {
         self.files.borrow().contains(&first_row)
+    }
+
+    /// Whether a scan with this snapshot reads the staged files.
+    pub fn is_read_with(&self, snapshot: Snapshot<'_>) -> bool {
+        self.readers.borrow().iter().filter_map(Weak::upgrade).any(|reader| reader.snapshot == snapshot.as_ptr())
     }
 
     pub fn input(&self) -> Option<u64> {

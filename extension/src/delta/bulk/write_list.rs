@@ -57,7 +57,13 @@ pub fn is_replaced(id: u64) -> bool {
     replaced_by(id).is_some()
 }
 
-/// Returns the command of that write.
+/// Whether a pending write has updated a row of a data file, and the new version has the same keys.
+pub fn keeps_key(id: u64) -> bool {
+    let keeps = |write: &Rc<BulkWrite>| write.keeps_keys && write.is_pending() && write.replaced.borrow().contains(id);
+    WRITES.with_borrow(|writes| writes.iter().any(keeps))
+}
+
+/// Returns the command of the write that [has replaced](is_replaced) a row.
 pub fn replaced_by(id: u64) -> Option<u32> {
     let replaces = |write: &&Rc<BulkWrite>| write.is_pending() && write.replaced.borrow().contains(id);
     WRITES.with_borrow(|writes| writes.iter().find(replaces).map(|write| write.command))
@@ -77,6 +83,10 @@ pub fn forget_from(subxact: u32) {
     consumers::forget_from(subxact);
     WRITES.with_borrow_mut(|writes| {
         writes.retain(|write| write.subxact < subxact);
+        for write in writes.iter() {
+            // The memory of an aborted executor can outlive its snapshot, whose address another one may then get.
+            write.readers.borrow_mut().retain(|reader| reader.upgrade().is_some_and(|it| it.subxact < subxact));
+        }
         for write in writes.iter().filter(|write| write.settled.get().is_some_and(|by| by.subxact >= subxact)) {
             write.settled.set(None);
             // Other rows can take the places of the copies in a heap part.

@@ -32,9 +32,9 @@ pub fn is_visible(lake: &Lake, id: u64, snapshot: Snapshot<'_>) -> bool {
         snapshot.report_deleter(none);
         // A bulk write may turn its locks into tombstones before it commits, so they are checked first.
         let holder = || rowid::resolve(id, |file, position| lock_bitmaps::holder(lake.delta, file, position));
-        // SAFETY: the result is a transaction ID.
+        // SAFETY: the result has only numbers.
         if let Some(holder) = unsafe { in_temporary_context(holder) } {
-            snapshot.report_deleter(holder);
+            snapshot.report_deleter(holder.xid);
             return true;
         }
     }
@@ -163,6 +163,11 @@ impl ColdRow<'_> {
             xact::writing_command();
         }
         Some((copy.t_self, command + 1))
+    }
+
+    /// Keeps the row for a trigger that fetches it after its scan has gone on.
+    pub fn remember(&self) {
+        old_rows::remember(self.id, self.slot, true).or_raise();
     }
 
     pub fn remove(&self, stubs: &Stubs, stub: Stub, successor: Option<(ItemPointerData, i64)>, command: u32) {

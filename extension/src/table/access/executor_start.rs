@@ -7,7 +7,7 @@ use pgrx::{
 
 use super::{
     moves,
-    statement::{Size, begin},
+    statement::{self, Size},
 };
 use crate::{
     catalog::real_tables,
@@ -60,7 +60,7 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
         true => Size::OneRow,
         false => Size::Any,
     };
-    begin(estate.as_ptr() as usize, estate.output_cid(), size);
+    statement::begin_executor(estate, size);
     writers.iter().try_for_each(|writer| keys::batches::of_values(*writer)).or_raise();
     let is_alone = writers.len() == 1;
     // SAFETY: the executor has not run.

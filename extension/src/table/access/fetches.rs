@@ -12,7 +12,7 @@ use super::{
     old_rows, overtaken, statement,
 };
 use crate::{
-    delta::{stand_ins, stubs::Stubs},
+    delta::{bulk, stand_ins, stubs::Stubs},
     error::OrRaise,
     pg::{
         compat,
@@ -20,6 +20,11 @@ use crate::{
     },
     table::{lake::Lake, originals::heap, tid},
 };
+
+/// Whether a scan has to skip a row of the heap part that its snapshot sees. It lets errors pass.
+pub(super) fn is_hidden(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
+    stand_ins::hide(row, snapshot) || bulk::hides(row, snapshot)
+}
 
 pub unsafe extern "C-unwind" fn fetch(
     table: Relation,
@@ -33,7 +38,7 @@ pub unsafe extern "C-unwind" fn fetch(
             fetch_cold(Rel::new(table), *at, Snapshot::new(snapshot), Slot::new(slot))
         } else {
             heap!(tuple_fetch_row_version(table, at, snapshot, slot))
-                && !stand_ins::hide(Slot::new(slot), Snapshot::new(snapshot))
+                && !is_hidden(Slot::new(slot), Snapshot::new(snapshot))
         }
     }
 }
@@ -85,13 +90,13 @@ pub unsafe extern "C-unwind" fn satisfies(
     }
 }
 
-/// Makes bitmap scans skip the rows that the transaction has changed through their stand-ins.
+/// Makes bitmap scans skip the rows that are [hidden](is_hidden).
 pub struct BitmapRows;
 
 impl compat::BitmapFilter for BitmapRows {
     unsafe fn skips(scan: pg_sys::TableScanDesc, row: *mut TupleTableSlot) -> bool {
         // SAFETY: the scan has found the row with its snapshot.
-        unsafe { stand_ins::hide(Slot::new(row), Snapshot::new((*scan).rs_snapshot)) }
+        unsafe { is_hidden(Slot::new(row), Snapshot::new((*scan).rs_snapshot)) }
     }
 }
 

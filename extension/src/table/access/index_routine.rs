@@ -15,7 +15,7 @@ use pgrx::{
 use super::{cold_row::is_visible, fetches, row_search::RowSearch};
 use crate::{
     catalog::real_tables,
-    delta::{shmem, stand_ins},
+    delta::{bulk, shmem},
     error::OrRaise,
     pg::{
         handles::{OpenRel, Rel, Slot, Snapshot},
@@ -149,7 +149,7 @@ pub unsafe extern "C-unwind" fn fetch(
             if is_found && predicate::is_tracked(seen) {
                 serializable::read(table, Some(row), seen);
             }
-            return is_found && !stand_ins::hide(row, seen);
+            return is_found && !fetches::is_hidden(row, seen);
         }
         *has_more = false;
         is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);
@@ -252,11 +252,12 @@ extern "C-unwind" fn require_permit(table: Rel<'_>, snapshot: Snapshot<'_>, is_p
 /// A search in a hot tier excludes drains only once it meets a row that they could move, or goes on to the lake.
 #[pg_guard]
 extern "C-unwind" fn lock_to_search(table: Rel<'_>) {
-    match Lake::of(table).or_raise() {
-        Some(lake) if lake.keeps_hot_rows => lake.lock_hot_tids(),
-        Some(lake) => lake.lock_rows().or_raise(),
-        None => {}
+    let Some(lake) = Lake::of(table).or_raise() else { return };
+    match lake.keeps_hot_rows {
+        true => lake.lock_hot_tids(),
+        false => lake.lock_rows().or_raise(),
     }
+    bulk::materialize_updates(lake.delta).or_raise();
 }
 
 /// Returns whether the lock was newly taken.

@@ -9,7 +9,7 @@ use pgrx::{
     pg_sys::{self, Relation, TupleTableSlot},
 };
 
-use super::{index_routine, rollups, statement};
+use super::{bypass, index_routine, rollups, statement};
 use crate::{
     catalog::table::Table,
     convert::storable,
@@ -40,7 +40,7 @@ unsafe extern "C-unwind" fn collect_rows(
     let Some(lake) = Lake::of(table).or_raise() else {
         return usize::from(slots.len() == 1 && rewrite::divert(table, slots[0]).or_raise());
     };
-    let may_bypass = || statement::can_bypass_heap(table, ModifyKind::Insert);
+    let may_bypass = || bypass::suits_all_rows(table, ModifyKind::Insert);
     if let Some(restored) = statement::restored_rows(command)
         // SAFETY: the lake and the slots belong to the table.
         && let Some(taken) = unsafe { restored.take((table, &lake), slots, may_bypass) }.or_raise()
@@ -48,12 +48,12 @@ unsafe extern "C-unwind" fn collect_rows(
         statistics::count(table, Counter::Inserted, taken as i64);
         return taken;
     }
-    let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise() else {
+    let Some(collecting) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise() else {
         return 0;
     };
     lake.lock_to_insert(table, statement::is_running()).or_raise();
     lake.count(0, 0);
-    let mut collector = collector.borrow_mut();
+    let mut collector = collecting.collector.borrow_mut();
     let take = |slot: &&Slot<'_>| {
         collector.is_open() && {
             // SAFETY: the slot has the table's row type, and is an element of the batch if there is one.

@@ -18,7 +18,7 @@ use pgrx::{
 
 use super::{
     cold_row::{ColdRow, set_xmax},
-    old_rows, overtaken,
+    old_rows, overtaken, statement,
     tombstone_updates::{end_key_locks, prepare_change},
 };
 use crate::{
@@ -27,9 +27,10 @@ use crate::{
     pg::{
         catalog,
         handles::{Rel, Slot, Snapshot},
-        internals, xact,
+        internals, triggers, xact,
     },
-    table::{originals::heap, tid},
+    table::{lake::Lake, originals::heap, tid},
+    txn::row_sender::ModifyKind,
 };
 
 #[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
@@ -62,6 +63,10 @@ pub unsafe extern "C-unwind" fn lock(
                 return TM_Result::TM_Ok;
             }
             overtaken::require_unmoved(table, *at);
+        }
+        if is_cold && wait == LockWaitPolicy::LockWaitBlock && lock_in_bulk(table, *at, slot, command, mode) {
+            *failure = TM_FailureData::default();
+            return TM_Result::TM_Ok;
         }
         if is_cold {
             match lock_cold(table, *at, snapshot, slot, mode, stub_wait, &mut *failure) {
@@ -122,6 +127,34 @@ extern "C-unwind" fn refuse_moved(successor: ItemPointerData) {
         let message = "tuple to be locked was already moved to another partition due to concurrent update";
         Error::value(sqlstate::SERIALIZATION_FAILURE, message).raise();
     }
+}
+
+/// Locks a row with the bulk write of its statement, if that takes locks in the same mode. PostgreSQL locks each row before
+/// it fires BEFORE triggers, and a row with a stub could no longer bypass the heap part.
+#[pg_guard]
+unsafe extern "C-unwind" fn lock_in_bulk(
+    table: Rel<'_>,
+    at: ItemPointerData,
+    slot: Slot<'_>,
+    command: u32,
+    mode: LockTupleMode::Type,
+) -> bool {
+    let Some(triggers) = triggers::of(table) else { return false };
+    let kind = match mode {
+        LockTupleMode::LockTupleNoKeyExclusive if triggers.trig_update_before_row => ModifyKind::Update,
+        LockTupleMode::LockTupleExclusive if triggers.trig_delete_before_row => ModifyKind::Delete,
+        _ => return false,
+    };
+    let lake = Lake::of(table).or_raise().filter(|lake| !lake.is_on_path_lake);
+    let Some(collecting) = lake.and_then(|lake| statement::open_collector(&lake, kind, command)) else { return false };
+    let id = old_rows::to_change(table.oid(), at).or_raise();
+    let is_locked = collecting.collector.borrow_mut().lock(id).or_raise();
+    if is_locked {
+        // SAFETY: the executor has passed a slot of this table.
+        unsafe { old_rows::fetch(table.oid(), id, slot) }.or_raise();
+        set_xmax(slot, xact::writing_id());
+    }
+    is_locked
 }
 
 #[pg_guard]

@@ -11,10 +11,10 @@ use std::{cell::RefCell, collections::HashMap, ptr::null_mut};
 use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::row_search::RowSearch;
+use super::{fetches, row_search::RowSearch};
 use crate::{
     catalog::table_changes::{self, Change},
-    delta::{bulk::View, stand_ins},
+    delta::bulk::{self, View},
     engine::rewrite,
     error::{Error, OrRaise},
     fdw::Nested,
@@ -90,10 +90,7 @@ impl State {
 
     unsafe fn next_of_heap_part(&self, slot: Slot<'_>) -> bool {
         // SAFETY: heap has started the scan, and the slot has the row type that its caller expects.
-        unsafe {
-            let fetch = || next_in_heap(self.scan, pg_sys::ScanDirection::ForwardScanDirection, slot).then_some(slot);
-            std::iter::from_fn(fetch).any(|row| !self.view.has_original(row.tid()))
-        }
+        unsafe { next_in_heap(self.scan, pg_sys::ScanDirection::ForwardScanDirection, slot) }
     }
 
     unsafe fn next_of_phase(&mut self, slot: Slot<'_>) -> bool {
@@ -196,8 +193,8 @@ pub unsafe extern "C-unwind" fn begin(
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Read the table with a query.").raise();
     }
     let view = match is_search(snapshot) {
-        true => lake.lock_rows().map(|()| View::default()),
-        false => View::new(Some(lake.delta), snapshot.command(), false),
+        true => lake.lock_rows().and_then(|()| bulk::materialize_updates(lake.delta)).map(|()| View::default()),
+        false => View::new(Some(lake.delta), snapshot, false),
     };
     // Choosing the view can add rows to the heap part.
     let (view, scan) = (view.or_raise(), begin());
@@ -249,7 +246,7 @@ unsafe fn next_in_heap(scan: pg_sys::TableScanDesc, direction: pg_sys::ScanDirec
     // SAFETY: heap has started the scan.
     unsafe {
         while pg_sys::heap_getnextslot(scan, direction, slot.as_ptr()) {
-            if !stand_ins::hide(slot, Snapshot::new((*scan).rs_snapshot)) {
+            if !fetches::is_hidden(slot, Snapshot::new((*scan).rs_snapshot)) {
                 return true;
             }
         }

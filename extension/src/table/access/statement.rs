@@ -2,8 +2,8 @@
 //!
 //! The callbacks of an access method see single rows, and cannot tell an INSERT of one row from an INSERT of ten
 //! million. Without a count for each statement, a load would write all its rows to the heap part, only for a drain to
-//! delete them again. A large statement hands its rows to a bulk write instead, unless a trigger or an index needs them
-//! in the heap part. So does a statement of any size on the write path `lake`.
+//! delete them again. A large statement hands its rows to a bulk write instead, unless [something](super::bypass) needs
+//! them in the heap part. So does a statement of any size on the write path `lake`.
 //!
 //! When the outermost statement ends, the tables on that path are drained, which gives them one snapshot for each
 //! statement.
@@ -15,7 +15,10 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::restored_rows::RestoredRows;
+use super::{
+    bypass::{self, UpdateRule},
+    restored_rows::RestoredRows,
+};
 use crate::{
     catalog::table_changes,
     convert::target::targets,
@@ -27,7 +30,8 @@ use crate::{
     gucs,
     pg::{
         handles::{OpenRel, Rel},
-        triggers, xact,
+        tree::Tree,
+        xact,
     },
     table::{
         lake::{DUE, Lake},
@@ -39,6 +43,7 @@ use crate::{
 struct Running {
     /// The address of the executor state or of the utility statement.
     key: usize,
+    estate: Option<Tree<'static, pg_sys::EState>>,
     command: u32,
     subxact: u32,
     size: Size,
@@ -65,8 +70,15 @@ struct Target {
 enum Route {
     /// The numbers of rows that are still written directly, and of those that make the statement large after them.
     Counting(u64, u64),
-    Collecting(Rc<RefCell<Collector>>),
+    Collecting(Collecting),
     Direct,
+}
+
+#[derive(Clone)]
+pub(super) struct Collecting {
+    pub collector: Rc<RefCell<Collector>>,
+    /// Set for an UPDATE.
+    pub rule: Option<Rc<UpdateRule>>,
 }
 
 thread_local! {
@@ -101,8 +113,15 @@ pub fn restart_load() {
 }
 
 pub fn begin(key: usize, command: u32, size: Size) {
-    let running = Running { key, command, subxact: xact::current_subxact(), size, targets: Vec::new(), restored: None };
+    let subxact = xact::current_subxact();
+    let running = Running { key, estate: None, command, subxact, size, targets: Vec::new(), restored: None };
     RUNNING.with_borrow_mut(|all| all.push(running));
+}
+
+/// Begins to track an executor. It is forgotten when it ends or fails, so its state outlives every use.
+pub(super) fn begin_executor(estate: Tree<'static, pg_sys::EState>, size: Size) {
+    begin(estate.as_ptr() as usize, estate.output_cid(), size);
+    RUNNING.with_borrow_mut(|all| all.last_mut().map(|running| running.estate = Some(estate)));
 }
 
 /// Forgets the statements of an aborted subtransaction and its children. Zero stands for the whole transaction.
@@ -113,16 +132,38 @@ pub fn forget_from(subxact: u32) {
     }
 }
 
-/// Whether no trigger, index or DDL needs the rows of a change to be in the heap part. [`consumers`] may need them too.
-pub fn can_bypass_heap(table: Rel<'_>, kind: ModifyKind) -> bool {
-    let has_triggers = triggers::of(table).is_some_and(|triggers| match kind {
-        ModifyKind::Insert => triggers.trig_insert_after_row,
-        ModifyKind::Update => triggers.trig_update_after_row,
-        ModifyKind::Delete => triggers.trig_delete_after_row,
-    });
-    !has_triggers
-        && (kind == ModifyKind::Delete || table.indexes().is_empty())
-        && !table_changes::is_changing(table.oid())
+impl Running {
+    fn target(&mut self, lake: &Rc<Lake>, kind: ModifyKind) -> &mut Target {
+        let known = self.targets.iter().position(|target| (target.lake.table, target.kind) == (lake.table, kind));
+        let at = known.unwrap_or_else(|| {
+            let route = match (self.size, gucs::bulk_rows()) {
+                (Size::Uncollected, _) => Route::Direct,
+                // Conflicts are detected through the heap part and the stubs.
+                _ if xact::is_serializable() => Route::Direct,
+                // Rows that are written directly would need a second snapshot.
+                _ if lake.is_on_path_lake => Route::Counting(0, 1),
+                (Size::Any, Some(rows)) => {
+                    Route::Counting(bulk::direct_rows(kind, rows), rows - bulk::direct_rows(kind, rows))
+                }
+                _ => Route::Direct,
+            };
+            self.targets.push(Target { lake: lake.clone(), kind, route });
+            self.targets.len() - 1
+        });
+        &mut self.targets[at]
+    }
+}
+
+/// Passes the route of a change to `f`, if the innermost statement has this command.
+fn with_route<T>(
+    (lake, kind, command): (&Rc<Lake>, ModifyKind, u32),
+    f: impl FnOnce(&mut Route, Option<Tree<'static, pg_sys::EState>>) -> Option<T>,
+) -> Option<T> {
+    RUNNING.with_borrow_mut(|all| {
+        let running = all.last_mut().filter(|running| running.command == command)?;
+        let estate = running.estate;
+        f(&mut running.target(lake, kind).route, estate)
+    })
 }
 
 /// Returns the collector for the next row of a command, unless that row is written directly. With `is_large`, the statement
@@ -132,54 +173,54 @@ pub(super) fn collector(
     kind: ModifyKind,
     command: u32,
     is_large: bool,
-) -> Result<Option<Rc<RefCell<Collector>>>> {
-    let may_bypass =
-        || can_bypass_heap(table, kind) && consumers::permit_bypass(lake.table, kind, lake.is_on_path_lake);
-    RUNNING.with_borrow_mut(|all| {
-        let Some(running) = all.last_mut().filter(|running| running.command == command) else {
-            return Ok(None);
-        };
-        let known = running.targets.iter().position(|target| (target.lake.table, target.kind) == (lake.table, kind));
-        let at = known.unwrap_or_else(|| {
-            let route = match (running.size, gucs::bulk_rows()) {
-                (Size::Uncollected, _) => Route::Direct,
-                // Conflicts are detected through the heap part and the stubs.
-                _ if xact::is_serializable() => Route::Direct,
-                _ if lake.keeps_hot_rows && kind != ModifyKind::Delete => Route::Direct,
-                // Rows that are written directly would need a second snapshot.
-                _ if lake.is_on_path_lake => Route::Counting(0, 1),
-                (Size::Any, Some(rows)) => {
-                    Route::Counting(bulk::direct_rows(kind, rows), rows - bulk::direct_rows(kind, rows))
-                }
-                _ => Route::Direct,
-            };
-            running.targets.push(Target { lake: lake.clone(), kind, route });
-            running.targets.len() - 1
-        });
-        let route = &mut running.targets[at].route;
-        match route {
-            Route::Counting(direct @ 1.., _) if !is_large => *direct -= 1,
-            Route::Counting(direct, missing) if may_bypass() => {
-                let columns = targets(table, |_| true)?;
-                let plan =
-                    WritePlan { table: lake.cold.table.clone(), relation: lake.cold.relation.clone(), kind, columns };
-                let storage = Storage {
-                    foreign_table: lake.foreign_table,
-                    delta: lake.delta,
-                    heap_part: lake.table,
-                    is_on_path_lake: lake.is_on_path_lake,
-                };
-                let collector = Collector::new(storage, plan, command, *direct + *missing);
-                *route = Route::Collecting(Rc::new(RefCell::new(collector)));
-            }
-            Route::Counting(..) => *route = Route::Direct,
-            Route::Collecting(_) | Route::Direct => {}
-        }
-        Ok(match route {
-            Route::Collecting(collector) if collector.borrow().is_open() => Some(collector.clone()),
-            _ => None,
-        })
+) -> Result<Option<Collecting>> {
+    let change = (lake, kind, command);
+    let count = |route: &mut Route, estate| {
+        let Route::Counting(direct, missing) = route else { return None };
+        let begins = (*direct == 0 || is_large).then_some((*direct + *missing, estate));
+        *direct = direct.saturating_sub(1);
+        begins
+    };
+    // This may evaluate a user's expressions, which can run statements themselves.
+    if let Some((missing_rows, estate)) = with_route(change, count) {
+        let begun = begin_collecting((table, lake), (kind, command), missing_rows, estate)?;
+        with_route(change, |route, _| Some(std::mem::replace(route, begun.map_or(Route::Direct, Route::Collecting))));
+    }
+    Ok(open_collector(lake, kind, command))
+}
+
+/// Like [`collector`], but does not count a row.
+pub(super) fn open_collector(lake: &Rc<Lake>, kind: ModifyKind, command: u32) -> Option<Collecting> {
+    with_route((lake, kind, command), |route, _| match route {
+        Route::Collecting(collecting) if collecting.collector.borrow().is_open() => Some(collecting.clone()),
+        _ => None,
     })
+}
+
+fn begin_collecting(
+    (table, lake): (Rel<'_>, &Lake),
+    (kind, command): (ModifyKind, u32),
+    missing_rows: u64,
+    estate: Option<Tree<'static, pg_sys::EState>>,
+) -> Result<Option<Collecting>> {
+    if !bypass::suits_some_rows(table, lake, kind) || !consumers::permit_bypass(lake.table, kind, lake.is_on_path_lake)
+    {
+        return Ok(None);
+    }
+    let rule = match kind {
+        // SAFETY: the executor is updating the table, and the rule is dropped with its statement.
+        ModifyKind::Update => match estate.and_then(|estate| unsafe { UpdateRule::new(table, estate) }) {
+            None => return Ok(None),
+            rule => rule.map(Rc::new),
+        },
+        ModifyKind::Insert | ModifyKind::Delete => None,
+    };
+    let columns = targets(table, |_| true)?;
+    let plan = WritePlan { table: lake.cold.table.clone(), relation: lake.cold.relation.clone(), kind, columns };
+    let &Lake { foreign_table, delta, table: heap_part, is_on_path_lake, .. } = lake;
+    let storage = Storage { foreign_table, delta, heap_part, is_on_path_lake };
+    let collector = Rc::new(RefCell::new(Collector::new(storage, plan, command, missing_rows)));
+    Ok(Some(Collecting { collector, rule }))
 }
 
 /// Completes the bulk writes of a statement. Returns false if it is not tracked.
@@ -191,14 +232,19 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
     if let Some(restored) = running.restored {
         xact::with_snapshot(|| restored.finish(running.command)).or_raise();
     }
-    for Target { lake, route, .. } in running.targets {
-        if let Route::Collecting(collector) = route {
+    for Target { lake, kind, route } in running.targets {
+        if let Route::Collecting(Collecting { collector, .. }) = route {
             let close = || collector.borrow().close();
             xact::with_snapshot(close).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+            // The next UPDATE of the transaction would move these rows to the heap part. Nobody waits for an earlier drain.
+            if kind == ModifyKind::Update && collector.borrow().is_staged() && lake.is_being_migrated() {
+                lake.drain_later();
+            }
         }
     }
     // An INSERT may have uploaded its files before it takes the lock that makes COMMIT drain the table.
-    DUE.with_borrow(Clone::clone).iter().try_for_each(|lake| lake.lock_as_sole_writer()).or_raise();
+    let due = DUE.with_borrow(Clone::clone);
+    due.iter().filter(|lake| lake.is_on_path_lake).try_for_each(|lake| lake.lock_as_sole_writer()).or_raise();
     true
 }
 

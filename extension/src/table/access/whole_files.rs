@@ -37,7 +37,7 @@ pub fn delete(table: Rel<'_>, lake: &Rc<Lake>, all: &mut RowSet, estate: Tree<pg
         return Ok(0);
     }
     let (mut rows, mut left, command) = (all.clone(), RowSet::default(), estate.output_cid());
-    let collector = statement::collector((table, lake), ModifyKind::Delete, command, true)?;
+    let collector = statement::collector((table, lake), ModifyKind::Delete, command, true)?.map(|it| it.collector);
     let mut deleted = match &collector {
         Some(collector) => collector.borrow_mut().delete_files(rows.clone())?,
         None => RowSet::default(),

@@ -25,7 +25,8 @@ use super::{
     inserts::before_write,
     old_rows,
     overtaken::{self, stand_in},
-    rollups, statement,
+    rollups,
+    statement::{self, Collecting},
     tombstone_updates::{moved, prepare_change, update_tombstone},
 };
 use crate::{
@@ -56,19 +57,38 @@ unsafe extern "C-unwind" fn collect_change(
 ) -> bool {
     let kind = if new.is_none() { ModifyKind::Delete } else { ModifyKind::Update };
     let Some(lake) = Lake::of(table).or_raise() else { return false };
-    let Some(collector) = statement::collector((table, &lake), kind, command, false).or_raise() else {
+    let Some(Collecting { collector, rule }) = statement::collector((table, &lake), kind, command, false).or_raise()
+    else {
         return false;
     };
-    let (id, mut collector) = (old_rows::to_change(lake.table, at).or_raise(), collector.borrow_mut());
-    collector.lock(id).or_raise() && {
-        lake.count(0, 0);
-        if let Some(new) = new {
+    let id = old_rows::to_change(lake.table, at).or_raise();
+    // The row is locked first, because a new version that a concurrent update makes obsolete must raise no error.
+    let is_admitted = || rule.zip(new).is_none_or(|(rule, new)| rule.admits((table, &lake), id, new).or_raise());
+    let is_locked = collector.borrow_mut().lock(id).or_raise();
+    // The expression of an index may have read the table, and thereby closed the write.
+    if !(is_locked && is_admitted() && collector.borrow().is_open()) {
+        return false;
+    }
+    lake.count(0, 0);
+    let added = collector.borrow_mut().add(id, new);
+    added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+    match new {
+        Some(new) => {
             new.set_table(lake.table);
+            statistics::count(table, Counter::Updated, 1);
         }
-        let added = collector.add(id, new);
-        added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
-        statistics::count(table, if new.is_none() { Counter::Deleted } else { Counter::Updated }, 1);
-        true
+        None => {
+            statistics::count(table, Counter::Deleted, 1);
+            prepare_delete_triggers(table, &lake, id);
+        }
+    }
+    true
+}
+
+/// After the deletion of a row, a foreign key looks for another one with its key.
+fn prepare_delete_triggers(table: Rel<'_>, lake: &Lake, id: u64) {
+    if triggers::of(table).is_some_and(|triggers| triggers.trig_delete_after_row) {
+        old_rows::remember_keys(table, id, lake.own_changes()).or_raise();
     }
 }
 
@@ -179,6 +199,9 @@ unsafe extern "C-unwind" fn update_cold(
                 inherit_lock(table, new);
             }
             row.remove(stubs, stub, Some((new.tid(), identity.hash)), command);
+            if triggers::of(table).is_some_and(|triggers| triggers.trig_update_after_row) {
+                row.remember();
+            }
             TM_Result::TM_Ok
         };
         // The outcome has only numbers, and a slot copies its row to its own memory.
@@ -279,9 +302,7 @@ extern "C-unwind" fn delete_cold(
             None => statistics::count(table, Counter::Deleted, 1),
         }
         row.remove(stubs, stub, moves.then(|| (moved(), 0)), command);
-        if triggers::of(table).is_some_and(|triggers| triggers.trig_delete_after_row) {
-            old_rows::remember_keys(table, row.id, row.lake.own_changes()).or_raise();
-        }
+        prepare_delete_triggers(table, &row.lake, row.id);
         TM_Result::TM_Ok
     };
     // SAFETY: the outcome has only numbers.

@@ -58,7 +58,7 @@ impl Pass<'_> {
         let [maps, log, hot] = own.each_ref().map(OpenRel::get);
         xact::see_last_command();
         xact::with_newest_snapshot(|snapshot| {
-            let pass = Pass { table: opened.get(), log, maps, hot, copies: Copies::for_new_heap(hot), snapshot };
+            let pass = Pass { table: opened.get(), log, maps, hot, copies: Copies::for_new_rows(hot), snapshot };
             let result = f(&pass)?;
             pass.copies.close();
             Ok(result)

@@ -20,6 +20,7 @@ use pgrx::{
 
 use crate::{
     catalog::real_tables,
+    delta::bulk,
     engine::rowid,
     error::OrRaise,
     pg::{
@@ -76,6 +77,10 @@ unsafe extern "C-unwind" fn is_free(
                 return true;
             }
             let rows = probe::rows(&lake, &key, state, false).or_raise();
+            // No probe finds the new version of a row that this transaction has updated in bulk.
+            if rows.iter().any(|id| bulk::keeps_key(*id)) {
+                return false;
+            }
             let (is_taken, deleter) =
                 Snapshot::with_dirty(|dirty| (rows.into_iter().any(|id| is_visible(&lake, id, dirty)), dirty.xmax()));
             if is_taken && deleter != pg_sys::InvalidTransactionId && !is_tentative && !is_repeat {

@@ -105,7 +105,7 @@ pub struct Reader {
     with_deleted: bool,
     is_complete: bool,
     /// The rows that bulk writes have removed.
-    replaced: RowSet,
+    replaced: Rc<RowSet>,
     /// The delta is checked and opened with the first row.
     tombstones: Option<Tombstones>,
     values: Vec<Datum>,

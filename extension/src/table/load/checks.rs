@@ -137,7 +137,7 @@ fn search(table: Rel<'_>, lake: &Lake, violation: Tree, conditions: &[Tree]) -> 
         let request = Request {
             needs: &|number| used.iter().any(|column| column.varattno() == number),
             conditions,
-            nested: Nested { view: View::new(Some(lake.delta), snapshot.command(), false)?, ..Nested::default() },
+            nested: Nested { view: View::new(Some(lake.delta), snapshot, false)?, ..Nested::default() },
             ..Request::all(table, snapshot)
         };
         let mut rows = ColdReader::open((table, lake), &request);

@@ -48,7 +48,7 @@ use crate::{
     },
     scan::verification,
     table::{
-        access::{old_rows, statement},
+        access::{bypass, old_rows},
         lake::Lake,
         plan::hot_paths,
         tid,
@@ -165,7 +165,7 @@ fn initial_state(scan: TableScan, child: Option<Tree<'static, pg_sys::PlanState>
         if plan.is_for_write {
             locking::at_start((scan, &plan), &lake, &mut heap, &mut cold).or_raise();
         }
-        cold.nested.view = View::new(Some(lake.delta), scan.snapshot().command(), plan.is_for_write).or_raise();
+        cold.nested.view = View::new(Some(lake.delta), scan.snapshot(), plan.is_for_write).or_raise();
         let has_parent = !plan.order.is_empty() || !scan.plan_state().plan().ext_param().is_empty();
         UNCONNECTED.set(UNCONNECTED.get() + u64::from(has_parent));
     }
@@ -254,10 +254,12 @@ pub unsafe fn prepare_source(writer: Tree<pg_sys::ModifyTableState>, is_alone: b
             return;
         }
         let is_delete = (*writer).operation == pg_sys::CmdType::CMD_DELETE;
-        // A lookup remembers its row for later ones, and a row that moves to another partition fires other triggers.
+        // A lookup remembers its row for later ones, and a row that moves to another partition fires other triggers. An
+        // update remembers the rows that its triggers will fetch.
         state.cold.keeps_only_current = state.plan.index.is_none()
             && (is_delete || !table.class().relispartition)
-            && triggers.is_none_or(|triggers| !triggers.trig_update_after_row && !triggers.trig_delete_after_row);
+            && ((*writer).operation == pg_sys::CmdType::CMD_UPDATE
+                || triggers.is_none_or(|triggers| !triggers.trig_delete_after_row));
         let needs_no_values = is_delete
             && is_alone
             && state.cold.keeps_only_current
@@ -267,7 +269,7 @@ pub unsafe fn prepare_source(writer: Tree<pg_sys::ModifyTableState>, is_alone: b
             && source.plan().qual().len() == state.cold.conditions.len()
             && scan.estate().crosscheck_snapshot().is_none()
             && !xact::is_serializable()
-            && statement::can_bypass_heap(table, ModifyKind::Delete);
+            && bypass::suits_all_rows(table, ModifyKind::Delete);
         state.cold.deletes_all = needs_no_values.then_some((*writer).canSetTag);
     }
 }

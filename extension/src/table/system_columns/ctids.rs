@@ -281,7 +281,7 @@ fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: Snapshot<'_>) -> Resul
 /// Gives the rows of a table's files their TIDs. The manifests name nearly all files, but only a scan is `is_complete`.
 fn list_files(lake: &Lake, snapshot: Snapshot<'_>, is_complete: bool) -> Result<Files> {
     catalog::with_relation(lake.table, pg_sys::NoLock, |table| {
-        let view = View::new(Some(lake.delta), snapshot.command(), false)?;
+        let view = View::new(Some(lake.delta), snapshot, false)?;
         let request = Request {
             needs: &|_| false,
 

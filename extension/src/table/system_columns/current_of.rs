@@ -94,7 +94,7 @@ fn prepare_writer(writer: Tree<pg_sys::ModifyTableState>) {
             && real_tables::is_real(opened)
             && let Some(lake) = Lake::of(opened).or_raise()
         {
-            hold_row((opened, &lake), at, &cursor, top.estate().snapshot().command()).or_raise();
+            hold_row((opened, &lake), at, &cursor, top.estate().snapshot()).or_raise();
         }
         internals::set_current_row(scan, (opened.oid() == table).then_some(at));
     }
@@ -188,11 +188,16 @@ unsafe fn last_row(plan: *mut PlanState) -> Option<*mut pg_sys::TupleTableSlot> 
 }
 
 /// Keeps a row from moving until the transaction ends, and makes it available to the callbacks that change it.
-fn hold_row((table, lake): (Rel<'_>, &Lake), at: ItemPointerData, cursor: &Cursor, command: u32) -> Result<()> {
+fn hold_row(
+    (table, lake): (Rel<'_>, &Lake),
+    at: ItemPointerData,
+    cursor: &Cursor,
+    snapshot: Snapshot<'_>,
+) -> Result<()> {
     lake.lock_rows()?;
     ctids::postpone_drains(lake.table);
     // This gives the rows of earlier bulk writes the tombstones that lead to their new versions.
-    let view = View::new(Some(lake.delta), command, true)?;
+    let view = View::new(Some(lake.delta), snapshot, true)?;
     let is_verified = |id| {
         let has_row = |(changes, rows): &(u32, RowSet)| *changes == lake.own_changes() && rows.contains(id);
         VERIFIED.with_borrow(|all| all.get(&lake.table).is_some_and(has_row))
