@@ -56,11 +56,16 @@ pub enum Verdict {
     PushDown { except: Vec<u32> },
 }
 
+/// Estimates what a statement with these scans costs if it is pushed down.
+pub fn pushdown_cost(scans: &[PlannedScan]) -> f64 {
+    PushdownCost::total(scans.iter().map(|scan| &scan.pushdown))
+}
+
 /// Compares a plan that has these scans and this total cost with pushdown.
 pub fn judge(scans: &[PlannedScan], cost: f64) -> Verdict {
     let scanned = || scans.iter().filter(|scan| scan.scans_lake);
     let indexed = || scans.iter().filter(|scan| scan.has_index && !scan.scans_lake);
-    let mut alternative = PLANNING_COST + PushdownCost::total(scans.iter().map(|scan| &scan.pushdown));
+    let mut alternative = PLANNING_COST + pushdown_cost(scans);
     if scanned().next().is_none() && (scans.is_empty() || scans.iter().any(|scan| scan.saves_request)) {
         alternative = alternative.max(INDEPENDENT_PLAN_COST);
     }

@@ -99,6 +99,7 @@ tagged! {
     IntoClause: T_IntoClause,
     JoinExpr: T_JoinExpr,
     Limit: T_Limit,
+    LimitState: T_LimitState,
     List: T_List,
     MergeAction: T_MergeAction,
     MergeAppend: T_MergeAppend,

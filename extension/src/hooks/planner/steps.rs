@@ -234,6 +234,11 @@ impl<'a> Statement<'a> {
                 first_scan.correct_top_n_cost(Tree::new(self.planned));
             }
             let top = (*self.planned).planTree;
+            // A pushed-down query has a nominal cost. A generic plan that scans the lake could otherwise look cheaper than
+            // the custom plans that find their few rows through an index.
+            if let Some(trial) = self.trial.filter(|trial| !trial.is_short) {
+                (*top).total_cost = (*top).total_cost.max(trial.pushdown_cost);
+            }
             (*top).total_cost += self.penalty;
             // A pushed-down query only guesses its rows, whereas the trial has estimated them.
             if let Some(trial) = self.trial {

@@ -69,6 +69,8 @@ pub struct Rows {
     columns: Vec<(i16, read::Column)>,
     /// The columns that are converted only for the rows that are stored in a slot.
     deferred: Vec<(i16, ArrayRef)>,
+    /// The rows lack some of the reader's attributes.
+    is_partial: bool,
 }
 
 /// What a reply has for one range.
@@ -223,6 +225,19 @@ impl Reader {
         Ok(None)
     }
 
+    /// Like [`Self::seek`], but any other attributes than these are NULL.
+    pub fn seek_partial(&mut self, request: &mut Seek, wanted: &[i16]) -> Result<Option<(Rows, Vec<Found>)>> {
+        let is_needed =
+            |number: &i16| wanted.contains(number) || self.lake.upper_bound.is_some_and(|it| it.key == *number);
+        let attributes: Vec<_> = self.attributes.iter().copied().filter(is_needed).collect();
+        let subject = subject(&self.lake, (&self.indexes, &self.index), &self.state, &attributes);
+        let former =
+            (std::mem::replace(&mut self.attributes, attributes), std::mem::replace(&mut self.subject, subject));
+        let found = self.seek(request);
+        (self.attributes, self.subject) = former;
+        Ok(found?.map(|(rows, found)| (Rows { is_partial: true, ..rows }, found)))
+    }
+
     fn with_snapshot<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let outcome = in_scope(self.snapshot, self.ignores_isolation, || work(self));
         outcome.map_err(|error| error.on_relation(&self.lake.cold.relation))
@@ -320,6 +335,7 @@ impl Reader {
             ids: reply.rows.iter().map(id).collect::<Result<_>>()?,
             columns: columns.collect::<Result<_>>()?,
             deferred,
+            is_partial: false,
         })
     }
 
@@ -342,6 +358,9 @@ impl Reader {
             (*number, read::column(&array.slice(row, 1), it.column.ty, it.typmod, &it.column.name).or_raise())
         };
         let parsed: Vec<_> = rows.deferred.iter().map(parse).collect();
+        if rows.is_partial {
+            self.nulls.fill(true);
+        }
         let early = rows.columns.iter().map(|(attribute, column)| (attribute, column.get(row)));
         for (attribute, value) in early.chain(parsed.iter().map(|(attribute, column)| (attribute, column.get(0)))) {
             let at = *attribute as usize - 1;
@@ -351,7 +370,7 @@ impl Reader {
         unsafe {
             let (values, nulls) = (self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
             let form = || pg_sys::heap_form_tuple(slot.descriptor().as_ptr(), values, nulls);
-            old_rows::store(self.lake.table, rows.ids[row], slot, self.is_complete, form);
+            old_rows::store(self.lake.table, rows.ids[row], slot, self.is_complete && !rows.is_partial, form);
         }
         rows.ids[row]
     }

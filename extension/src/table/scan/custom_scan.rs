@@ -19,6 +19,7 @@ mod key_batches;
 mod locking;
 mod merge;
 mod named_rows;
+mod offset;
 mod outer_rows;
 mod plan;
 mod requests;
@@ -60,6 +61,8 @@ pub use costly_condition::CostlyCondition;
 use heap_rows::HeapRows;
 use heap_sort::HeapSort;
 use merge::{Merge, Next};
+use offset::Offset;
+pub use offset::SKIPPED_ROWS_MIN;
 pub use plan::{Plan, SeekPlan};
 use table_scan::TableScan;
 
@@ -181,7 +184,7 @@ pub fn unconnected() -> u64 {
     UNCONNECTED.get()
 }
 
-/// Tells the scans of a plan about the nested loops and the Merge Appends above them. `join` is null, or the loop whose inner
+/// Tells the scans of a plan about the nested loops, Merge Appends and Limits above them. `join` is null, or the loop whose inner
 /// side is being visited.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn connect(plan: *mut pg_sys::PlanState, join: *mut std::ffi::c_void) -> bool {
@@ -198,6 +201,13 @@ pub unsafe extern "C-unwind" fn connect(plan: *mut pg_sys::PlanState, join: *mut
         } else if let Some(parent) = node.downcast::<pg_sys::MergeAppendState>() {
             for (scan, state) in node.appended().into_iter().flatten().filter_map(|child| of_node(child)) {
                 state.merge.attach((scan, &state.plan), parent);
+            }
+        } else if let Some(limit) = node.downcast::<pg_sys::LimitState>() {
+            let below = node.outer();
+            // Unlike a Merge Append, an Append holds no row back.
+            let appended = below.appended().filter(|_| below.is::<pg_sys::AppendState>());
+            for (scan, state) in appended.into_iter().flatten().chain([below]).filter_map(|child| of_node(child)) {
+                state.cold.offset = Offset::new((scan, &state.plan), limit);
             }
         }
         pg_sys::planstate_tree_walker_impl(plan, Some(connect), join)

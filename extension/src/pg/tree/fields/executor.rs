@@ -53,6 +53,14 @@ accessors! {
         ii_Concurrent as is_concurrent: bool,
     }
 
+    LimitState {
+        offset: i64,
+        count: i64,
+        noCount as has_no_count: bool,
+        /// The number of rows that the child has returned in the current scan.
+        position: i64,
+    }
+
     MergeAppendState {
         mergeplans: *mut *mut pg_sys::PlanState,
         ms_nplans: i32,

@@ -112,7 +112,7 @@ fn of_ranges<'a>(
     let ranges = Ranges::new(prices, (index, info), scope);
     let is_implied_by_arm = !info.indpred().is_empty() && !info.pred_ok();
     (is_implied_by_arm || scope[..own].iter().any(|it| ranges.applies(*it))).then_some(())?;
-    let (rows, has_lists) = (ranges.rows(), ranges.search.listed.len() == index.parts.len());
+    let (rows, has_lists) = (ranges.rows(false), ranges.search.listed.len() == index.parts.len());
     Some(Candidate {
         plan: BitmapPlan::Ranges { index: index.oid.to_u32(), variant: index.variant },
         share: (rows / prices.cold_rows).min(1.0),

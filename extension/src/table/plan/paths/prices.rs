@@ -31,6 +31,8 @@ pub const SEEK_COST: f64 = 10.0;
 pub const BATCHED_KEY_COST: f64 = 1.0;
 /// A row from an index entry or a row copy.
 pub const COPIED_ROW_COST: f64 = 0.27;
+/// A row of which only the keys are fetched, because an OFFSET discards it.
+pub const SKIPPED_ROW_COST: f64 = 0.1;
 /// A position in a posting list, and in an entry of its own.
 pub const POSTING_COST: f64 = 0.005;
 pub const ENTRY_COST: f64 = 0.025;

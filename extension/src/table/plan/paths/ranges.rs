@@ -77,7 +77,8 @@ impl<'a> Ranges<'a> {
             && self.search.listed.iter().all(|test| !matches!(test, Test::IsNull))
     }
 
-    pub fn rows(&self) -> f64 {
+    /// A scan that `is_sorted` needs no caution about parameters, because its query would let the engine find the first rows too.
+    pub fn rows(&self, is_sorted: bool) -> f64 {
         let Self { prices, search, .. } = self;
         let (listed, bounds) = search.conditions.split_at(search.listed.len());
         if self.names_rows() {
@@ -88,7 +89,7 @@ impl<'a> Ranges<'a> {
         let share = match search.conditions.first() {
             _ if !reduces_rows(prices.root) => prices.share(&search.conditions),
             Some(first) if !statistics::are_known(prices.root, prices.relid(), *first) => 1.0,
-            _ if has_known_bounds() => prices.share(&search.conditions),
+            _ if is_sorted || has_known_bounds() => prices.share(&search.conditions),
             _ if listed.is_empty() => 1.0,
             _ => prices.share(listed) * prices.share(bounds).max(RANGE_SHARE_MIN),
         };

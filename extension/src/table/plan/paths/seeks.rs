@@ -4,7 +4,7 @@ use pgrx::pg_sys::{self};
 
 use super::{
     bitmaps,
-    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST},
+    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST, SKIPPED_ROW_COST},
     ranges::{self, Ranges, summarizes},
 };
 use crate::{
@@ -17,7 +17,11 @@ use crate::{
     table::{
         indexes::description::{ColdIndex, Indexes},
         lake::Lake,
-        scan::{comparisons, custom_scan::SeekPlan, sort_keys::SortKey},
+        scan::{
+            comparisons,
+            custom_scan::{SKIPPED_ROWS_MIN, SeekPlan},
+            sort_keys::SortKey,
+        },
     },
 };
 
@@ -207,13 +211,15 @@ impl<'a> Scan<'a> {
             let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(*it));
             (wanted.is_some() && !self.order.is_empty() && !has_keyset).then_some(())?;
         }
-        let in_ranges = ranges.rows() * self.skew(index, &ranges);
+        let in_ranges = ranges.rows(!self.order.is_empty()) * self.skew(index, &ranges);
         // An index that is used has to be built and kept up to date, which most of a small table is not worth.
         (wanted.is_some() || ranges.names_rows() || in_ranges < prices.cold_rows / 2.0 || is_forced()).then_some(())?;
         let fetched = wanted.map_or(in_ranges, |wanted| {
             (wanted / prices.share(&others) + in_ranges * self.skipped_share(&others)).min(in_ranges)
         });
 
+        let skipped = fetched * wanted.map_or(0.0, |wanted| self.skipped_rows() / wanted).min(1.0);
+        let fetched = fetched - skipped;
         let fetching = match index.computed.is_none() && prices.reads_only(info.attributes()) {
             true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
             false => {
@@ -224,14 +230,29 @@ impl<'a> Scan<'a> {
         let opening = if self.is_repeated() { BATCHED_KEY_COST } else { SEEK_COST };
         Some(Seek {
             plan: plan_for_ranges((index.oid.to_u32(), index.variant)),
-            cost: opening + fetching + fetched * prices.test(self.conditions)
+            cost: opening + fetching + skipped * SKIPPED_ROW_COST + (fetched + skipped) * prices.test(self.conditions)
                 - self.unparsed(fetched, prices.share(&others)),
             kept: prices.share(&others),
             is_top_n: wanted.is_some(),
             lacks_files: index.was_declined_recently(),
             // A top-N scan that expects fewer rows than it wants should still get them with one request.
-            fetched: fetched.max(wanted.unwrap_or(1.0)),
+            fetched: fetched.max(wanted.map_or(1.0, |wanted| wanted - self.skipped_rows())),
         })
+    }
+
+    /// Returns the number of rows that an OFFSET will discard, if the scan can leave out most of their columns.
+    fn skipped_rows(&self) -> f64 {
+        let root = self.prices.root;
+        let is_column = |entry: Tree<pg_sys::TargetEntry>| entry.expr().is::<pg_sys::Var>();
+        let is_below_limit = !self.order.is_empty()
+            && self.order.len() == root.query_pathkeys().len()
+            && root.all_baserels().len() == 1
+            && root.row_marks().is_empty()
+            && root.limit_tuples() > 0.0
+            && root.query().target_list().iter().all(is_column);
+        let offset = root.query().limit_offset().filter(|_| is_below_limit).map(|it| root.estimate_value(it));
+        let rows = offset.and_then(|it| it.downcast::<pg_sys::Const>()?.datum()).map_or(0, |it| it.value() as i64);
+        if rows < SKIPPED_ROWS_MIN.into() { 0.0 } else { rows as f64 }
     }
 
     /// Whether the relation alone is the inner side of a semi-join or an anti-join, which needs one row for each key.

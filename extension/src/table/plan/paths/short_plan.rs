@@ -9,7 +9,7 @@
 
 use std::{cell::RefCell, collections::VecDeque};
 
-use coldfront_core::plan_choice::{PlannedScan, Verdict, judge};
+use coldfront_core::plan_choice::{PlannedScan, Verdict, judge, pushdown_cost};
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag},
@@ -113,6 +113,8 @@ pub struct Trial<'a> {
     pub planned: Tree<'a, pg_sys::PlannedStmt>,
     /// The plan is better than one with pushdown.
     pub is_short: bool,
+    /// The estimated cost of that other plan, or zero.
+    pub pushdown_cost: f64,
     /// The OIDs of the tables that should keep their indexes if the others are replaced.
     pub indexed_tables: List<'a, pg_sys::Oid>,
     /// The OIDs of the partitions whose cold tiers pushdown should read.
@@ -150,6 +152,7 @@ extern "C-unwind" fn conclude(mark: ScanMark, planned: Tree<pg_sys::PlannedStmt>
     let scans = mark.scans();
     // If there are too many scans to compare, a lookup in each partition would otherwise become a scan of all of them.
     let with_indexes = scans.is_some();
+    let pushdown_cost = scans.as_deref().map_or(0.0, pushdown_cost);
     let verdict = match scans {
         _ if !may_be_short => Verdict::PushDown { except: Vec::new() },
         _ if gucs::indexes::forced_plan() != ForcedPlan::Off => Verdict::Short,
@@ -157,7 +160,9 @@ extern "C-unwind" fn conclude(mark: ScanMark, planned: Tree<pg_sys::PlannedStmt>
         None => Verdict::PushDown { except: Vec::new() },
     };
     match verdict {
-        Verdict::Short => Trial { planned, is_short: true, indexed_tables: List::EMPTY, partitions: List::EMPTY },
+        Verdict::Short => {
+            Trial { planned, is_short: true, pushdown_cost, indexed_tables: List::EMPTY, partitions: List::EMPTY }
+        }
         Verdict::PushDown { except } => {
             // SAFETY: the list is new, and holds OIDs.
             let list = |tables: Vec<pg_sys::Oid>| unsafe { List::new(node::oid_list(tables)) };
@@ -165,6 +170,7 @@ extern "C-unwind" fn conclude(mark: ScanMark, planned: Tree<pg_sys::PlannedStmt>
             Trial {
                 planned,
                 is_short: false,
+                pushdown_cost,
                 indexed_tables,
                 partitions: list(partitions::since(mark.0, with_indexes)),
             }

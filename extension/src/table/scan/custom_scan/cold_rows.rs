@@ -9,7 +9,9 @@ use super::{
     heap_rows::HeapRows,
     index_rows::{IndexRows, Step},
     key_batches::{KeyBatches, Row},
-    named_rows, outer_rows,
+    named_rows,
+    offset::Offset,
+    outer_rows,
     plan::Plan,
     requests::{self, Query, locks_found_row},
     sample,
@@ -87,6 +89,7 @@ pub struct ColdRows {
     pub nested: Nested,
     /// The nested loops above the scan, until one of them has been chosen for `batches`.
     pub loops: Vec<Tree<'static, pg_sys::NestLoopState>>,
+    pub offset: Option<Offset>,
     batches: Option<KeyBatches>,
     index: Option<Box<IndexRows>>,
     group: Option<Member>,
@@ -136,6 +139,14 @@ impl ColdRows {
     /// Whether an index has shown that the last row satisfies a condition.
     pub fn has_proven(&self, condition: Tree<'static>) -> bool {
         matches!(self.phase, Phase::Index) && self.index.as_ref().is_some_and(|index| index.proven.contains(&condition))
+    }
+
+    /// Must run before each row of a sorted scan. `held` is the last cold row if the scan has not returned it yet. It is
+    /// forgotten, to be fetched again, if it is [partial](super::offset) although the offset has ended.
+    pub fn complete_rows(&mut self, held: &mut Option<u64>) {
+        if let (Phase::Index, Some(index)) = (&self.phase, &mut self.index) {
+            index.complete_rows(held);
+        }
     }
 
     pub fn has_started(&self) -> bool {
@@ -214,6 +225,7 @@ impl ColdRows {
             let state = (lake, self.latest.unwrap_or(node.snapshot()));
             self.index =
                 requests::open_index((node, plan), state, &self.conditions, self.nested.clone())?.map(Box::new);
+            self.index.iter_mut().for_each(|index| index.offset.clone_from(&self.offset));
         }
         Ok(())
     }
@@ -238,8 +250,11 @@ impl ColdRows {
         }
         self.nested.sample = heap.child.and_then(sample::condition);
         let Some(lake) = Lake::of(table)? else { return Ok(Phase::Done) };
-        // The lock of a write keeps the lake as it is, but a check with a newer snapshot may see more of it.
-        let may_remember = plan.is_for_write && estate.crosscheck_snapshot().is_none() && !xact::is_serializable();
+        // The lock of a write keeps the lake as it is, but a check with a newer snapshot may see more of it. A large
+        // UPDATE gives its rows other positions.
+        let may_remember = plan.is_for_write
+            && estate.crosscheck_snapshot().is_none()
+            && !xact::is_serializable();
         self.key = may_remember.then(|| heap.key(lake.own_changes())).flatten();
         if let Some(id) = self.key.as_deref().and_then(old_rows::by_key) {
             let is_live = cold_row::is_visible(&lake, id, snapshot);

@@ -14,6 +14,7 @@ use pgrx::pg_sys::{self, Datum};
 use super::{
     early_filter::EarlyFilter,
     key_batches::KeyBatches,
+    offset::{Offset, SKIPPED_ROWS_MIN},
     plan::{Plan, SeekPlan},
     table_scan::TableScan,
 };
@@ -78,8 +79,15 @@ struct Totals {
     has_stopped_early: bool,
 }
 
+/// The state of a scan before its last request, if that was for [partial](super::offset) rows.
+struct PartialBatch {
+    ranges: VecDeque<Range>,
+    returned: usize,
+}
+
 pub struct IndexRows {
     pub reader: Reader,
+    pub offset: Option<Offset>,
     /// The time of the queries that have taken the place of the index.
     pub scanned_us: u64,
     /// After it has given up, the only files that can have the remaining rows, if those are known.
@@ -105,6 +113,11 @@ pub struct IndexRows {
     pending: VecDeque<(Rc<Rows>, usize)>,
     returned: Vec<u64>,
     batch_rows: u32,
+    partial: Option<PartialBatch>,
+    /// The number of partial rows that have been fetched. They cost too little to be a reason for giving up.
+    partial_rows: usize,
+    /// The rows that were returned as partial ones, and that the next replies have again.
+    repeated: RowSet,
     /// The files that the bitmap has left to a query.
     uncovered: Vec<String>,
 }
@@ -144,6 +157,7 @@ impl IndexRows {
                 filter: filters.then(|| EarlyFilter::new(node, conditions, tested)),
                 operands: Operands(operands),
                 reader,
+                offset: None,
                 scanned_us: 0,
                 files_to_scan: Vec::new(),
                 proven: Vec::new(),
@@ -160,6 +174,9 @@ impl IndexRows {
                 pending: VecDeque::new(),
                 returned: Vec::new(),
                 batch_rows: 0,
+                partial: None,
+                partial_rows: 0,
+                repeated: RowSet::default(),
                 uncovered: Vec::new(),
             }
         })
@@ -200,6 +217,7 @@ impl IndexRows {
         self.ranges.clear();
         self.pending.clear();
         self.returned.clear();
+        (self.partial, self.partial_rows, self.repeated) = Default::default();
     }
 
     /// Whether a nested loop has met so many rows that one query should serve the rest of its batch of outer rows.
@@ -260,7 +278,7 @@ impl IndexRows {
         let is_known = known.map(|found| self.take(&self.prefetched.rows.clone(), [found])).is_some();
         match needs_all || self.direction.is_none() {
             true => self.fetch_all(self.direction.is_none()),
-            false => Ok(is_known || self.ranges.is_empty() || self.fetch()?),
+            false => Ok(is_known || self.ranges.is_empty() || self.fetch_next()?),
         }
     }
 
@@ -273,7 +291,7 @@ impl IndexRows {
             if replies.next().is_none() || self.pending.len() >= self.planned.rows_max as usize {
                 return Ok(false);
             }
-            if !self.fetch()? {
+            if !self.fetch(None)? {
                 // The files that the engine has named lack the rows of earlier replies, which are discarded.
                 self.files_to_scan.retain(|_| self.pending.is_empty());
                 return Ok(false);
@@ -339,16 +357,51 @@ impl IndexRows {
         }
     }
 
-    /// Returns false if the engine declines.
-    fn fetch(&mut self) -> Result<bool> {
+    /// Like [`Self::fetch`], for a scan that returns the rows of each reply before it asks for more.
+    fn fetch_next(&mut self) -> Result<bool> {
+        self.partial = None;
+        let is_worthwhile = |offset: &Offset| offset.remaining() >= SKIPPED_ROWS_MIN && self.sort.is_none();
+        let Some(offset) = self.offset.clone().filter(is_worthwhile) else { return self.fetch(None) };
+        let before = PartialBatch { ranges: self.ranges.clone(), returned: self.returned.len() };
+        self.batch_rows = offset.remaining().min(ROWS_MAX);
+        let is_found = self.fetch(Some(&offset.attributes))?;
+        self.partial = is_found.then_some(before);
+        self.partial_rows += self.pending.len();
+        self.batch_rows = offset.count().saturating_add(SKIPPED_ROWS_MIN).min(ROWS_MAX);
+        Ok(is_found)
+    }
+
+    /// Goes back to before the last request if the offset has ended within its partial rows. That happens if hot rows
+    /// come between them. See [`super::cold_rows::ColdRows::complete_rows`] for `held`.
+    pub fn complete_rows(&mut self, held: &mut Option<u64>) {
+        let has_ended = |_: &mut PartialBatch| self.offset.as_ref().is_some_and(|offset| offset.remaining() == 0);
+        let Some(before) = self.partial.take_if(has_ended) else { return };
+        if held.is_none() && self.pending.is_empty() {
+            return;
+        }
+        if held.take().is_some() {
+            self.returned.pop();
+        }
+        self.returned[before.returned..].iter().for_each(|id| _ = self.repeated.insert(*id));
+        self.batch_rows = ROWS_MAX.min(self.batch_rows + (self.returned.len() - before.returned) as u32);
+        self.ranges = before.ranges;
+        self.pending.clear();
+    }
+
+    /// Fetches rows with all their attributes or with only some. Returns false if the engine declines.
+    fn fetch(&mut self, only: Option<&[i16]>) -> Result<bool> {
         let mut room = RANGES_MAX.max(self.batch_rows as usize);
         let fits = |range: &&Range| {
             let size = range.positions.as_ref().map_or(1, |(_, positions)| positions.len());
             room.checked_sub(size).map(|left| room = left).is_some()
         };
         let ranges = self.ranges.iter().take_while(fits).cloned().collect();
-        let mut request = self.request(ranges, self.batch_rows.min(self.planned.rows_max), u32::MAX);
-        let reply = self.memory.run(|| self.reader.seek(&mut request))?;
+        let rows_max = if only.is_some() { self.batch_rows } else { self.batch_rows.min(self.planned.rows_max) };
+        let mut request = self.request(ranges, rows_max, u32::MAX);
+        let reply = self.memory.run(|| match only {
+            Some(attributes) => self.reader.seek_partial(&mut request, attributes),
+            None => self.reader.seek(&mut request),
+        })?;
         if reply.is_none() && request.ranges.len() == self.ranges.len() {
             self.files_to_scan = std::mem::take(&mut self.reader.files_to_scan);
         }
@@ -359,6 +412,9 @@ impl IndexRows {
     pub fn next(&mut self, slot: Slot<'static>) -> Result<Step> {
         loop {
             while let Some((rows, row)) = self.pending.pop_front() {
+                if self.repeated.contains(rows.id(row)) {
+                    continue;
+                }
                 self.returned.push(rows.id(row));
                 // SAFETY: the memory of the rows is reset only when none is pending, and the slot copies the values.
                 unsafe {
@@ -374,7 +430,8 @@ impl IndexRows {
             interrupts::serve();
             // SAFETY: no row of the last reply is pending.
             unsafe { self.memory.reset() };
-            if self.returned.len() >= self.planned.rows_max as usize || !self.fetch()? {
+            let complete_rows = self.returned.len().saturating_sub(self.partial_rows);
+            if complete_rows >= self.planned.rows_max as usize || !self.fetch_next()? {
                 return Ok(self.give_up());
             }
         }

@@ -148,6 +148,7 @@ impl Merge {
         let (slot, comparator) = self.opened.get_or_insert_with(|| {
             (node.estate().new_slot(node.table().descriptor(), SlotKind::HeapTuple), plan.comparator(node))
         });
+        cold.complete_rows(&mut self.cold);
         if self.cold.is_none() {
             self.cold = cold.next((node, plan), heap, *slot)?;
         }
