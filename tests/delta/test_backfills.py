@@ -159,8 +159,7 @@ def test_one_row_of_a_backfill_violates_a_constraint(db, change, state):
 
 def test_rows_that_change_a_key_or_their_tier_take_the_other_way(db):
     moves = "id = id + 5000 * (id % 50 = 0)::int, day = day + 400 * (id % 50 = 1)::int, owner = (owner + (id % 50 = 2)::int) % 10"
-    # The check of a foreign key to the table would lock its rows, which moves the whole statement to the delta.
-    both(db, "ALTER TABLE @_items DROP CONSTRAINT @_items_parent_fkey", f"{BACKFILL}, {moves}")
+    both(db, f"{BACKFILL}, {moves}")
     same(db)
     assert written(db) <= 160
     both(db, "SELECT id FROM @ WHERE day >= current_date", "INSERT INTO @ (id, day, code) VALUES (900, current_date, 'new')")
@@ -190,6 +189,8 @@ def test_the_keys_of_a_pending_backfill_are_taken(db, level):
 @pytest.mark.parametrize("kind", ["rows", "iceberg"])
 def test_cursors_see_each_row_once(db):
     queries = ["SELECT id, n FROM @", "SELECT id, n FROM @ WHERE n = 1", "SELECT id FROM @ WHERE id > 5 ORDER BY id", "SELECT id FROM @ WHERE tags && '{3}'"]
+    # The bounds of the committed cold rows exclude this value.
+    queries.append("SELECT id, xmin IS NULL FROM @ WHERE n = 1")
     both(db, "BEGIN", BACKFILL)
     for seqscan in "on", "off":
         both(db, f"SET LOCAL enable_seqscan = {seqscan}", *(f"DECLARE @{seqscan}{at} CURSOR FOR {query}" for at, query in enumerate(queries)))
@@ -197,6 +198,44 @@ def test_cursors_see_each_row_once(db):
     both(db, *(f"FETCH ALL @{seqscan}{at}" for at in range(len(queries)) for seqscan in ("on", "off")))
     same(db)
     db.execute("COMMIT")
+
+
+def test_later_statements_on_other_rows_leave_a_backfill_in_its_files(db):
+    db.execute("CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''fired''; END'")
+    both(db, "CREATE TRIGGER other AFTER UPDATE OF code ON @ FOR EACH ROW EXECUTE FUNCTION fail()", "BEGIN", f"INSERT INTO @_items VALUES ({LATE_ROW})")
+    both(db, BACKFILL + " WHERE id > 500", BACKFILL + " WHERE id <= 500", f"UPDATE @ SET n = 9 WHERE id = {ROWS}", "DELETE FROM @ WHERE id = 1100")
+    both(db, "INSERT INTO @_items SELECT id FROM @", "INSERT INTO @ (id, day) VALUES (1150, current_date), (-1, current_date) ON CONFLICT DO NOTHING")
+    same(db)
+    db.execute("COMMIT")
+    same(db)
+    assert written(db) < 400
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["CREATE TEMP TABLE @_kept AS SELECT ctid AS at FROM @ WHERE id % 300 = 0", "UPDATE @ SET n = 7 WHERE ctid IN (TABLE @_kept)"],
+        ["DECLARE @ CURSOR FOR SELECT id FROM @ WHERE id = 900", "FETCH @", *["UPDATE @ SET n = n + 1 WHERE CURRENT OF @"] * 2],
+        ["DECLARE @ CURSOR FOR SELECT id FROM @ WHERE id = 900 FOR KEY SHARE", "FETCH @", *["UPDATE @ SET n = n + 1 WHERE CURRENT OF @"] * 2],
+        ["DELETE FROM @ WHERE id = 900", "SELECT * FROM @ WHERE id = 900 FOR KEY SHARE", "SELECT * FROM @ WHERE id = 901 FOR UPDATE"],
+        ["DELETE FROM @ WHERE n = 1"],
+        ["UPDATE @ SET n = g FROM generate_series(1, 1) AS g, generate_series(1, 2) AS twice WHERE id % 2 = 0", "UPDATE @ SET n = n + 1"],
+    ],
+)
+def test_later_statements_change_the_rows_of_a_backfill(db, statements):
+    both(db, "DROP TABLE @_items", "CREATE TABLE @_items ()", "BEGIN", BACKFILL, *statements)
+    same(db)
+    db.execute("COMMIT")
+    same(db)
+
+
+def test_the_strongest_lock_of_a_transaction_counts(db, other):
+    """The UPDATE locks the rows that its trigger skips, in a mode that admits references."""
+    both(db, "CREATE TRIGGER skip BEFORE UPDATE ON @ FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()")
+    both(db, "BEGIN", "UPDATE @ SET n = (id < 600)::int", "DELETE FROM @ WHERE n = 0")
+    both_fail(other, f"SELECT FROM @ WHERE id = {LATE_ROW} FOR KEY SHARE NOWAIT", "55P03")
+    db.execute("COMMIT")
+    both_fail(other, f"INSERT INTO @_items VALUES ({LATE_ROW})", "23503")
 
 
 def test_a_migration_fills_two_columns_in_one_transaction(db):
@@ -293,3 +332,9 @@ def test_a_pass_returns_the_space_that_small_batches_have_taken(db):
     rebuilt = db.execute(files).fetchone()
     db.execute("CALL coldfront.archive_now('t')")
     assert db.execute(files).fetchone() == rebuilt
+
+
+def test_a_deletion_writes_three_wal_records(db):
+    db.execute("ALTER TABLE t_items DROP CONSTRAINT t_items_parent_fkey; DELETE FROM t WHERE id = 1")
+    (plan,) = db.execute("EXPLAIN (ANALYZE, WAL, FORMAT JSON) DELETE FROM t WHERE id BETWEEN 101 AND 190").fetchone()[0]
+    assert 3 * 90 <= plan["Plan"]["WAL Records"] < 3.3 * 90

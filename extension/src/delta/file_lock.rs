@@ -70,7 +70,7 @@ impl<'a> FileLock<'a> {
     }
 
     /// If a delta row refers to the row, returns the other transaction that is still inserting it, or an invalid ID.
-    fn delta_writer(&self) -> Option<pg_sys::TransactionId> {
+    pub fn delta_writer(&self) -> Option<pg_sys::TransactionId> {
         let index = index::valid_unique(self.delta, &INDEX_COLUMNS);
         Snapshot::with_dirty(|dirty| {
             tombstones::find(self.delta, index, dirty, self.file, self.position, |_| dirty.xmin())

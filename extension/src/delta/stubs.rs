@@ -10,16 +10,16 @@
 //!
 //! Deleting or updating the row turns the stub into a *tombstone*, which hides the row from the snapshots that see it.
 //! The tombstone of an update has the TID and the [identity](super::row_identity) of the new version.
+//!
+//! A deletion shares its lock with nobody, so a row without a stub gets its tombstone at once. Other transactions wait for
+//! the one that is inserting it.
 
 use std::collections::HashMap;
 
 use pgrx::{itemptr::item_pointer_get_both, pg_sys};
 
 use super::{
-    bulk::{
-        lock_bitmaps::{self, Holder},
-        write_list,
-    },
+    bulk::{lock_bitmaps, write_list},
     file_lock::FileLock,
     layout::{
         COLUMNS, FILE, INDEX_COLUMNS, KEY_HASH, NUMBER, POSITION, SUCCESSOR, attribute, is_in_table, timeline_bits,
@@ -164,8 +164,10 @@ impl Stubs<'_> {
                 Some(Stub { tombstone: Some(tombstone), .. }) => {
                     return Lock::Changed(self.first_change(id, tombstone));
                 }
-                Some(_) if !is_checked && mode != pg_sys::LockTupleMode::LockTupleKeyShare => {
-                    rowid::resolve(id, |file, position| lock_bitmaps::holder(self.0.oid(), file, position))
+                Some(_) if !is_checked => {
+                    let holder =
+                        rowid::resolve(id, |file, position| lock_bitmaps::holder(self.0.oid(), file, position));
+                    holder.filter(|holder| holder.conflicts_with(mode)).map(|holder| holder.xid)
                 }
                 Some(stub) => match self.lock_tuple(stub.at, mode, wait) {
                     pg_sys::TM_Result::TM_WouldBlock => return Lock::WouldBlock,
@@ -176,7 +178,7 @@ impl Stubs<'_> {
             is_checked = holder.is_none();
             match holder {
                 Some(_) if wait != pg_sys::LockWaitPolicy::LockWaitBlock => return Lock::WouldBlock,
-                Some(holder) => xact::wait_for(holder.xid),
+                Some(holder) => xact::wait_for(holder),
                 None => {}
             }
         }
@@ -236,14 +238,16 @@ impl Stubs<'_> {
         self.0.lock_tuple(at, xact::LAST_COMMAND, mode, wait, true)
     }
 
-    /// Inserts the stub of a row, unless another transaction has just done so. Returns the transaction whose bulk write has
-    /// a lock on the row that conflicts with `mode`, if any. The row then gets no stub.
-    fn create(&self, id: u64, key_hash: i64, mode: pg_sys::LockTupleMode::Type) -> Option<Holder> {
+    /// Inserts the stub of a row, unless another transaction has just done so. Returns the transaction that has a
+    /// conflicting lock without a stub, if any. The row then gets none.
+    fn create(&self, id: u64, key_hash: i64, mode: pg_sys::LockTupleMode::Type) -> Option<pg_sys::TransactionId> {
         let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
         let lock = FileLock::new(self.0, &file, position);
         lock.acquire_unchecked();
-        let holder = lock.bulk_holder().filter(|holder| holder.conflicts_with(mode));
-        if holder.is_none() && self.newest(id).is_none() {
+        // A bulk write may move its rows to the delta before it commits, so its locks are checked first.
+        let holder = lock.bulk_holder().filter(|holder| holder.conflicts_with(mode)).map(|holder| holder.xid);
+        let writer = holder.or_else(|| lock.delta_writer());
+        if writer.is_none() {
             let location = Location::new(&file, position);
             let fields = location.stub(key_hash);
             // A rollback of this transaction's drain would bring back an earlier stub. Nobody else can lock rows now.
@@ -255,7 +259,22 @@ impl Stubs<'_> {
             });
         }
         lock.release();
-        holder
+        writer.filter(|xid| *xid != pg_sys::InvalidTransactionId)
+    }
+
+    /// Deletes a row with this identity, unless it has a stub or a lock. That takes three WAL records instead of seven.
+    pub fn delete_if_unlocked(&self, id: u64, key_hash: i64, command: u32) -> bool {
+        let location = Location::of(id);
+        let lock = FileLock::new(self.0, &location.file, location.position);
+        lock.acquire_unchecked();
+        let is_unlocked = write_list::begin_change(id) && lock.bulk_holder().is_none() && lock.delta_writer().is_none();
+        if is_unlocked {
+            let mut fields = location.stub(key_hash);
+            fields[NUMBER] = Field::number(self.next_number());
+            self.add_index_entries(self.0.insert_tuple(&fields, command, 0));
+        }
+        lock.release();
+        is_unlocked
     }
 
     /// Inserts the tombstone of a row that a bulk write has locked, and that therefore has no stub.
@@ -387,6 +406,8 @@ impl Stubs<'_> {
             replaced.extend((next != at).then_some((stub.hash, next)));
             if let Some(tombstone) = stub.tombstone.filter(|tombstone| is_missed(tombstone.xid)) {
                 missed.insert(at, tombstone.successor.map(|_| stub.hash));
+                // The tombstone of a deletion that has replaced no stub has the row's identity itself.
+                replaced.extend((tombstone.successor.is_none() && stub.hash != 0).then_some((stub.hash, at)));
             }
         }
         let mut changes = HashMap::new();

@@ -69,6 +69,11 @@ impl RowSet {
         other.0.iter().for_each(|(file, rows)| *self.0.entry(*file).or_default() |= rows);
     }
 
+    /// `is_kept` gets the ID of the first row of each file.
+    pub fn retain_files(&mut self, is_kept: impl Fn(u64) -> bool) {
+        self.0.retain(|file, _| is_kept(*file));
+    }
+
     pub fn remove_all(&mut self, other: &Self) {
         self.0.retain(|file, rows| {
             other.0.get(file).into_iter().for_each(|removed| *rows -= removed);

@@ -48,22 +48,18 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         }
         let unconnected = custom_scan::unconnected();
         loop {
-            let (before, disagreements) = (lock_counts(), bulk::disagreements());
+            let before = lock_counts();
             verification::before_check((*description).snapshot, || {
                 PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags)
             });
             if is_writer(description, flags) {
                 executor_start::lock_targets(Tree::new((*description).planstate));
             }
-            // The loop ends because each iteration must have locked another of the statement's tables, or have materialized
-            // another bulk write.
-            if lock_counts() != before && undo_if_stale(description, &before) {
-                fit_plan(description, flags);
-            } else if bulk::disagreements() != disagreements {
-                undo(description);
-            } else {
+            // The loop ends because each iteration must have locked another of the statement's tables.
+            if lock_counts() == before || !undo_if_stale(description, &before) {
                 break;
             }
+            fit_plan(description, flags);
         }
         verification::check_plan(description);
         if current_catalogs::may_apply() && flags & pg_sys::EXEC_FLAG_BACKWARD as i32 == 0 {
@@ -167,13 +163,6 @@ unsafe extern "C-unwind" fn undo_if_stale(description: *mut pg_sys::QueryDesc, b
         }
         is_stale
     }
-}
-
-/// Undoes the executor's start, and keeps its snapshot.
-#[pg_guard]
-unsafe extern "C-unwind" fn undo(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: the executor has just started.
-    unsafe { executor::end_unrun(description) };
 }
 
 /// # Safety

@@ -209,11 +209,7 @@ pub unsafe fn undo_start(description: *mut pg_sys::QueryDesc) {
     }
 }
 
-/// Undoes `ExecutorStart`.
-///
-/// # Safety
-/// The executor has started but not run.
-pub unsafe fn end_unrun(description: *mut pg_sys::QueryDesc) {
+unsafe fn end_unrun(description: *mut pg_sys::QueryDesc) {
     // SAFETY: the executor has started but not run, so closing its trigger level is all that `ExecutorEnd` requires.
     unsafe {
         let estate = (*description).estate;

@@ -83,6 +83,7 @@ impl Collector {
             files: Default::default(),
             is_referenced: Cell::default(),
             numbers: Default::default(),
+            copies: Default::default(),
             readers: Default::default(),
         });
         let checker = RowBatches::new(plan.columns.clone(), false);

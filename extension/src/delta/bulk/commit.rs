@@ -36,17 +36,6 @@ pub fn materialize_all() -> Result<()> {
     select(BulkWrite::is_pending).iter().try_for_each(|write| xact::with_snapshot(|| write.materialize()))
 }
 
-/// Writes the pending updates of a table to its heap part, where a search for a conflict can find their new versions.
-pub fn materialize_updates(delta: pg_sys::Oid) -> Result<()> {
-    for write in pending(delta).iter().filter(|write| write.kind == ModifyKind::Update) {
-        if write.seal()? {
-            log_fallback(&write.table, "a later statement of the transaction looks for conflicts with its rows");
-        }
-        write.materialize()?;
-    }
-    Ok(())
-}
-
 /// Settles the pending writes of a delta that is about to be drained. Returns the number of rows that bypassed it.
 pub fn before_drain(delta: pg_sys::Oid) -> Result<u64> {
     let mut rows = 0;

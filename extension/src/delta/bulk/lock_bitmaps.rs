@@ -93,18 +93,20 @@ pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<Holder> {
     requests(delta).fetch_add(1, SeqCst);
     let (table, index) = (lock_table()?, own_relations::oid("coldfront", "bulk_lock_key").into());
     let table = OpenRel::briefly(table, pg_sys::AccessShareLock);
-    [None, Some(position)].into_iter().find_map(|part| {
+    let holders_of = |part| {
         Snapshot::with_dirty(|dirty| {
             let mut scan =
                 KeyScan::begin(table.get(), Some(index), Some(dirty), &[Key::bigint(1, key(delta, file, part))]);
+            let mut found = Vec::new();
             while let Some(tuple) = scan.next() {
-                if locks_row(tuple, position) {
+                if locks_row(tuple, position) && dirty.xmin() != pg_sys::InvalidTransactionId {
                     let keeps_key = tuple.bytes(BITMAP_ATTRIBUTE).and_then(<[u8]>::first) == Some(&1);
-                    return Some(Holder { xid: dirty.xmin(), keeps_key })
-                        .filter(|holder| holder.xid != pg_sys::InvalidTransactionId);
+                    found.push(Holder { xid: dirty.xmin(), keeps_key });
                 }
             }
-            None
+            found
         })
-    })
+    };
+    // A transaction can have locked the row in two statements, and the stronger lock counts.
+    [None, Some(position)].into_iter().flat_map(holders_of).min_by_key(|holder| holder.keeps_key)
 }

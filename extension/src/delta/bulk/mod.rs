@@ -10,6 +10,7 @@ mod commit;
 pub mod consumers;
 pub mod lock_bitmaps;
 mod materialize;
+pub mod new_versions;
 pub mod row_locks;
 pub mod spool;
 mod view;
@@ -17,8 +18,8 @@ mod write;
 pub(super) mod write_list;
 
 pub use collector::{Collector, Storage, direct_rows};
-pub use commit::{before_drain, commit, materialize_all, materialize_updates, settle};
-pub use view::{View, disagreements, hides};
+pub use commit::{before_drain, commit, materialize_all, settle};
+pub use view::{View, hides};
 pub use write_list::{
-    discard, forget_from, has_changes, has_pending, has_written, is_staged, keeps_key, replaced_by, rows,
+    discard, forget_from, has_any, has_changes, has_pending, has_written, is_staged, keeps_key, replaced_by, rows,
 };

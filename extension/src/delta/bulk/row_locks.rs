@@ -11,7 +11,7 @@
 //! nobody has asked for such a lock since the transaction was found to be the table's only writer.
 //!
 //! An UPDATE that keeps the keys admits FOR KEY SHARE, as on a heap. Otherwise a backfill would stop every insert that
-//! refers to one of its rows. Such a row can thus get a stub after its bit, so a stronger lock on a stub checks the bit too.
+//! refers to one of its rows. Such a row can thus get a stub after its bit, so whoever locks a stub checks the bit too.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst};
 

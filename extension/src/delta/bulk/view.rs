@@ -4,7 +4,7 @@
 //! meanwhile, as by an UPDATE between two fetches from a cursor, the cursor would return each of its rows twice. The copies
 //! are therefore [hidden](hides) from that scan's snapshot, which also covers PostgreSQL's own scans of a hot tier.
 
-use std::{cell::Cell, rc::Rc};
+use std::rc::Rc;
 
 use pgrx::pg_sys;
 
@@ -23,10 +23,6 @@ use crate::{
     txn::row_sender::ModifyKind,
 };
 
-thread_local! {
-    static DISAGREEMENTS: Cell<u64> = const { Cell::new(0) };
-}
-
 /// A view is fixed when its scan begins.
 #[derive(Clone, Default)]
 pub struct View {
@@ -40,10 +36,17 @@ impl View {
     pub fn new(delta: Option<pg_sys::Oid>, snapshot: Snapshot<'_>, changes_rows: bool) -> Result<Self> {
         let (mut writes, command) = (Vec::new(), snapshot.command());
         for write in write_list::select(|write| Some(write.delta) == delta && write.command < command) {
+            let needs_copies = changes_rows && must_stay_materializable(&write);
+            if write.is_pending() && !write.seal()? {
+                write.materialize()?;
+            } else if write.is_pending() && needs_copies {
+                write::log_fallback(&write.table, "a later statement of the transaction may change the same rows");
+                write.materialize()?;
+            }
             let is_staged = match write.settled.get().map(|settled| settled.applied_by) {
+                None => true,
                 Some(Some(applied_by)) => applied_by >= command,
-                Some(None) => !changes_rows && write.is_read_with(snapshot),
-                None => stays_staged(&write, snapshot, changes_rows)?,
+                Some(None) => !needs_copies && write.is_read_with(snapshot),
             };
             writes.extend(is_staged.then_some(write));
         }
@@ -78,24 +81,6 @@ impl View {
     }
 }
 
-/// Materializes a pending write unless a new scan can read its staged files.
-fn stays_staged(write: &BulkWrite, snapshot: Snapshot<'_>, changes_rows: bool) -> Result<bool> {
-    if write.seal()? {
-        if !(changes_rows && must_stay_materializable(write)) {
-            return Ok(true);
-        }
-        write::log_fallback(&write.table, "a later statement of the transaction may change the same rows");
-    }
-    DISAGREEMENTS.set(DISAGREEMENTS.get() + u64::from(write.is_read_with(snapshot)));
-    write.materialize().map(|()| false)
-}
-
-/// Counts the scans that need the copies of a write, although they are hidden for another scan with the same snapshot. An
-/// executor during whose start this number changes must start again.
-pub fn disagreements() -> u64 {
-    DISAGREEMENTS.get()
-}
-
 /// Like [`View::has_original`], for a scan that has only a snapshot. It cannot fail.
 pub fn hides(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
     let is_copy = |write: &Rc<BulkWrite>| {
@@ -106,12 +91,8 @@ pub fn hides(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
     WRITES.with_borrow(|writes| writes.iter().any(is_copy))
 }
 
-/// A concurrent writer can force an UPDATE into the delta, and PREPARE TRANSACTION forces every write there. The rows
-/// of their staged files must therefore not be changed by position.
+/// PREPARE TRANSACTION forces every write into the delta, so its staged rows must not be changed by position. Those of an
+/// UPDATE [never are](super::new_versions).
 fn must_stay_materializable(write: &BulkWrite) -> bool {
-    match write.kind {
-        ModifyKind::Insert => config::number_of_other(c"max_prepared_transactions") != Some(0),
-        ModifyKind::Update => true,
-        ModifyKind::Delete => false,
-    }
+    write.kind == ModifyKind::Insert && config::number_of_other(c"max_prepared_transactions") != Some(0)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     rc::{Rc, Weak},
     time::{Duration, Instant},
 };
@@ -65,8 +65,18 @@ pub struct BulkWrite {
     pub is_referenced: Cell<bool>,
     /// The TIDs of the rows that materialization has created in the heap part.
     pub numbers: RefCell<RoaringTreemap>,
+    pub copies: RefCell<Option<CopyIndex>>,
     /// The scans that read the new rows from the staged files.
     pub readers: RefCell<Vec<Weak<Reader>>>,
+}
+
+/// Pairs the staged rows of a materialized write with the `numbers` of their copies.
+#[derive(Default)]
+pub struct CopyIndex {
+    /// The copies that belong to no row yet, by their identities.
+    pub free: HashMap<i64, Vec<u64>>,
+    /// The other copies, by the IDs of their rows.
+    pub taken: HashMap<u64, u64>,
 }
 
 /// A scan, for as long as it exists.

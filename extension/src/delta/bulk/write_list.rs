@@ -31,6 +31,11 @@ pub fn has_pending() -> bool {
     !select(BulkWrite::is_pending).is_empty()
 }
 
+/// Whether a scan of this transaction may read staged files.
+pub fn has_any() -> bool {
+    WRITES.with_borrow(|writes| !writes.is_empty())
+}
+
 /// Whether the transaction has written to a table in bulk.
 pub fn has_written(delta: pg_sys::Oid) -> bool {
     !select(|write| write.delta == delta).is_empty()
@@ -91,6 +96,7 @@ pub fn forget_from(subxact: u32) {
             write.settled.set(None);
             // Other rows can take the places of the copies in a heap part.
             write.numbers.take();
+            write.copies.take();
         }
     });
 }

@@ -81,6 +81,8 @@ impl UpdateRule {
         let function = |trigger: &*mut pg_sys::Trigger| unsafe { (**trigger).tgfoid };
         // The recheck of a deferred key is queued only for a row that gets an index entry.
         key_triggers.retain(|trigger| function(trigger) != pg_sys::F_UNIQUE_KEY_RECHECK.into());
+        // SAFETY: each pointer is that of a trigger of this table.
+        key_triggers.retain(|trigger| unsafe { has_updated_column(&**trigger, table, estate) });
         if key_triggers.iter().any(|trigger| key_side(function(trigger)) == pg_sys::RI_TRIGGER_NONE) {
             return None;
         }
@@ -154,6 +156,24 @@ unsafe fn after_update_triggers(table: Rel<'_>) -> Vec<*mut pg_sys::Trigger> {
         let copy = &*pg_sys::CopyTriggerDesc(&raw mut all);
         let triggers = std::slice::from_raw_parts_mut(copy.triggers, copy.numtriggers as usize);
         triggers.iter_mut().filter(may_fire).map(std::ptr::from_mut).collect()
+    }
+}
+
+/// Whether a trigger is for all columns, or for one that a statement updates.
+unsafe fn has_updated_column(trigger: &pg_sys::Trigger, table: Rel<'_>, estate: Tree<pg_sys::EState>) -> bool {
+    if trigger.tgnattr == 0 {
+        return true;
+    }
+    // SAFETY: the trigger has this many attributes, and the targets belong to the executor.
+    unsafe {
+        let attributes = std::slice::from_raw_parts(trigger.tgattr, trigger.tgnattr as usize);
+        let has_any = |target: Tree<pg_sys::ResultRelInfo>| {
+            let updated = pg_sys::ExecGetAllUpdatedCols(target.as_ptr(), estate.as_ptr());
+            let member = |number: &i16| i32::from(*number) - pg_sys::FirstLowInvalidHeapAttributeNumber;
+            attributes.iter().any(|number| pg_sys::bms_is_member(member(number), updated))
+        };
+        let mut targets = estate.opened_result_relations().iter().filter(|it| it.relation() == table).peekable();
+        targets.peek().is_none() || targets.any(has_any)
     }
 }
 

@@ -38,7 +38,7 @@ pub unsafe extern "C-unwind" fn fetch(
             fetch_cold(Rel::new(table), *at, Snapshot::new(snapshot), Slot::new(slot))
         } else {
             heap!(tuple_fetch_row_version(table, at, snapshot, slot))
-                && !is_hidden(Slot::new(slot), Snapshot::new(snapshot))
+                && !stand_ins::hide(Slot::new(slot), Snapshot::new(snapshot))
         }
     }
 }
@@ -114,6 +114,7 @@ pub unsafe extern "C-unwind" fn latest(scan: pg_sys::TableScanDesc, at: ItemPoin
             if !lake.holds_rows() {
                 old_rows::not_locked(lake.table).raise();
             }
+            old_rows::follow_new_version(Rel::new((*scan).rs_rd), &mut *at);
             // If a drain has moved a row since the snapshot, its later versions follow from its stand-in.
             let cold_row = tid::is_cold(*at).then(|| old_rows::to_change(lake.table, *at).or_raise());
             if let Some(id) = cold_row.or_else(|| stand_ins::of(lake.table, *at)) {

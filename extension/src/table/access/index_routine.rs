@@ -52,6 +52,8 @@ struct Fetch {
     /// The scan [looks for a row](looks_for_row), and may wait for a lock. The B-tree's own check of a key must not.
     is_search: bool,
     has_left_index: bool,
+    /// The search has moved rows that this transaction had updated in bulk to the heap part.
+    has_added_rows: bool,
     /// The value of [`shmem::restores`] when the search began.
     restores: u64,
     /// Null, or a value that the memory context of this state owns.
@@ -252,12 +254,11 @@ extern "C-unwind" fn require_permit(table: Rel<'_>, snapshot: Snapshot<'_>, is_p
 /// A search in a hot tier excludes drains only once it meets a row that they could move, or goes on to the lake.
 #[pg_guard]
 extern "C-unwind" fn lock_to_search(table: Rel<'_>) {
-    let Some(lake) = Lake::of(table).or_raise() else { return };
-    match lake.keeps_hot_rows {
-        true => lake.lock_hot_tids(),
-        false => lake.lock_rows().or_raise(),
+    match Lake::of(table).or_raise() {
+        Some(lake) if lake.keeps_hot_rows => lake.lock_hot_tids(),
+        Some(lake) => lake.lock_rows().or_raise(),
+        None => {}
     }
-    bulk::materialize_updates(lake.delta).or_raise();
 }
 
 /// Returns whether the lock was newly taken.
@@ -283,7 +284,7 @@ unsafe extern "C-unwind" fn next(scan: IndexScanDesc, direction: pg_sys::ScanDir
         }
         let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
         while !((!(*fetch).has_left_index && next_in_index()) || next_cold(scan)) {
-            if !may_have_missed_restore(scan) {
+            if !std::mem::take(&mut (*fetch).has_added_rows) && !may_have_missed_restore(scan) {
                 return false;
             }
             // Without new keys, a scan keeps its own.
@@ -326,7 +327,13 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
                 lake.lock_rows().or_raise();
                 if is_unique(&key) && !is_exclusion {
                     let rows = LakeState::of(&lake).and_then(|state| probe::rows(&lake, &key, state, true)).or_raise();
+                    if rows.iter().any(|id| bulk::keeps_key(*id)) {
+                        (*fetch).has_added_rows = bulk::new_versions::materialize(lake.delta).or_raise();
+                        return false;
+                    }
                     found = rows.into_iter().find(|id| is_visible(&lake, *id, Snapshot::new((*scan).xs_snapshot)));
+                } else if bulk::new_versions::materialize(lake.delta).or_raise() {
+                    (*fetch).has_added_rows = true;
                 } else {
                     let context = pg_sys::GetMemoryChunkContext(fetch.cast());
                     let wanted = if is_exclusion { searched_rows(scan, &lake) } else { key.conditions() };

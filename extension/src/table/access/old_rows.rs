@@ -10,11 +10,14 @@
 use std::{cell::RefCell, collections::HashMap};
 
 use coldfront_core::sqlstate;
-use pgrx::{PgMemoryContexts, pg_sys};
+use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use crate::{
-    delta::bulk::spool::{Position, Spool},
-    error::{Error, Result},
+    delta::bulk::{
+        self, new_versions,
+        spool::{Position, Spool},
+    },
+    error::{Error, OrRaise, Result},
     pg::{
         catalog,
         handles::{OpenRel, OwnedSlot, Rel, Slot},
@@ -165,6 +168,22 @@ pub fn to_change(table: pg_sys::Oid, at: pg_sys::ItemPointerData) -> Result<u64>
         ROWS.with_borrow(|rows| rows.current(*id).is_some() || rows.stored.get(id).is_some_and(|row| row.is_for_write))
     };
     tid::row(at).filter(is_for_write).ok_or_else(|| not_locked(table))
+}
+
+/// Replaces the TID of a row that this transaction has [updated in bulk](new_versions) with that of its copy in the heap part.
+/// It lets errors pass.
+pub fn follow_new_version(table: Rel<'_>, at: &mut pg_sys::ItemPointerData) {
+    #[pg_guard]
+    extern "C-unwind" fn follow(table: Rel<'_>, at: &mut pg_sys::ItemPointerData) {
+        if let Some(id) = tid::row(*at).filter(|id| new_versions::includes(*id)) {
+            let find = || new_versions::copy_of(table, id, load(table, id)?.get());
+            // SAFETY: the result is a TID.
+            *at = unsafe { in_temporary_context(find) }.or_raise();
+        }
+    }
+    if tid::is_cold(*at) && bulk::has_any() {
+        follow(table, at);
+    }
 }
 
 /// Returns the error for a row that was found without the lock that keeps drains from moving it.

@@ -22,7 +22,7 @@ use super::{
     tombstone_updates::{end_key_locks, prepare_change},
 };
 use crate::{
-    delta::stubs::Stubs,
+    delta::{bulk, stubs::Stubs},
     error::{Error, OrRaise},
     pg::{
         catalog,
@@ -55,6 +55,11 @@ pub unsafe extern "C-unwind" fn lock(
         if (*at).ip_posid == pg_sys::InvalidOffsetNumber {
             *at = stored_tid(slot);
         }
+        if mode == LockTupleMode::LockTupleKeyShare && tid::is_cold(*at) && fetch_own_version(table, *at, slot) {
+            *failure = TM_FailureData::default();
+            return TM_Result::TM_Ok;
+        }
+        old_rows::follow_new_version(table, &mut *at);
         let is_cold = tid::is_cold(*at);
         let may_follow_key = mode == LockTupleMode::LockTupleKeyShare && xact::uses_transaction_snapshot();
         if is_cold && xact::uses_transaction_snapshot() {
@@ -127,6 +132,14 @@ extern "C-unwind" fn refuse_moved(successor: ItemPointerData) {
         let message = "tuple to be locked was already moved to another partition due to concurrent update";
         Error::value(sqlstate::SERIALIZATION_FAILURE, message).raise();
     }
+}
+
+/// Fetches a row if this transaction has updated it in a pending bulk write, whose lock then protects its key already.
+#[pg_guard]
+unsafe extern "C-unwind" fn fetch_own_version(table: Rel<'_>, at: ItemPointerData, slot: Slot<'_>) -> bool {
+    let id = tid::row(at).filter(|id| bulk::is_staged(*id) && bulk::new_versions::includes(*id));
+    // SAFETY: the executor has passed a slot of this table.
+    id.inspect(|id| unsafe { old_rows::fetch(table.oid(), *id, slot) }.or_raise()).is_some()
 }
 
 /// Locks a row with the bulk write of its statement, if that takes locks in the same mode. PostgreSQL locks each row before

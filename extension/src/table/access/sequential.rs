@@ -193,7 +193,7 @@ pub unsafe extern "C-unwind" fn begin(
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Read the table with a query.").raise();
     }
     let view = match is_search(snapshot) {
-        true => lake.lock_rows().and_then(|()| bulk::materialize_updates(lake.delta)).map(|()| View::default()),
+        true => lake.lock_rows().and_then(|()| bulk::new_versions::materialize(lake.delta)).map(|_| View::default()),
         false => View::new(Some(lake.delta), snapshot, false),
     };
     // Choosing the view can add rows to the heap part.

@@ -7,7 +7,7 @@ use pgrx::pg_sys::{self, LockTupleMode, LockWaitPolicy};
 use super::{cold_row::is_visible, overtaken, statement};
 use crate::{
     delta::{
-        bulk::{Collector, consumers},
+        bulk::{Collector, consumers, new_versions},
         stubs::{Lock, Stubs},
     },
     engine::row_set::RowSet,
@@ -25,9 +25,10 @@ use crate::{
 };
 
 /// Returns the number of rows that it has deleted, and removes from `all` those that it leaves to the executor, because
-/// another transaction has changed or locked them, or because logical decoding or a rollup needs them.
+/// a transaction has changed or locked them, or because logical decoding or a rollup needs them.
 /// The statement must not need the values of the rows.
 pub fn delete(table: Rel<'_>, lake: &Rc<Lake>, all: &mut RowSet, estate: Tree<pg_sys::EState>) -> Result<u64> {
+    all.retain_files(|first_row| !new_versions::includes(first_row));
     if all.is_empty()
         || overtaken::has_lost_rows(table)?
         || rollup::writes::wants_rows(lake.table, all.len())

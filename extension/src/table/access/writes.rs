@@ -111,6 +111,7 @@ pub unsafe extern "C-unwind" fn update(
             move || heap!(tuple_update(table, at, new, command, snapshot, crosscheck, waits, failure, mode, indexes));
         let (table, new) = (Rel::new(table), Slot::new(new));
         let (snapshot, crosscheck) = (Snapshot::optional(snapshot), Snapshot::optional(crosscheck));
+        old_rows::follow_new_version(table, &mut *at);
         rollups::note_old(table, *at);
         rollups::note_new(table, &[new]);
         if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
@@ -233,6 +234,7 @@ pub unsafe extern "C-unwind" fn delete(
             move || heap!(tuple_delete(table, at, command, snapshot, crosscheck, waits, failure, moves));
         let table = Rel::new(table);
         let (snapshot, crosscheck) = (Snapshot::optional(snapshot), Snapshot::optional(crosscheck));
+        old_rows::follow_new_version(table, &mut *at);
         rollups::note_old(table, *at);
         if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
             overtaken::require_unmoved(table, *at);
@@ -285,15 +287,17 @@ extern "C-unwind" fn delete_cold(
     let delete = |row: &ColdRow, stubs: &Stubs| {
         // SAFETY: this is the argument, which gets only numbers.
         let failure = unsafe { &mut *failure };
-        let stub = match row.lock(
-            stubs,
-            (LockTupleMode::LockTupleExclusive, blocking(waits)),
-            (snapshot, crosscheck),
-            failure,
-        ) {
-            Ok(stub) => stub,
-            Err(result) => return result,
-        };
+        // SERIALIZABLE finds its conflicts through the stubs.
+        let is_plain = !moves && crosscheck.is_none() && !xact::is_serializable();
+        if is_plain && stubs.delete_if_unlocked(row.id, row.identity.hash, command) {
+            row.lake.count(1, 0);
+        } else {
+            match row.lock(stubs, (LockTupleMode::LockTupleExclusive, blocking(waits)), (snapshot, crosscheck), failure)
+            {
+                Ok(stub) => row.remove(stubs, stub, moves.then(|| (moved(), 0)), command),
+                Err(result) => return result,
+            }
+        }
         match row.copy_for_decoding(command) {
             Some((mut copy, later)) => {
                 // SAFETY: the table has just stored the copy.
@@ -301,7 +305,6 @@ extern "C-unwind" fn delete_cold(
             }
             None => statistics::count(table, Counter::Deleted, 1),
         }
-        row.remove(stubs, stub, moves.then(|| (moved(), 0)), command);
         prepare_delete_triggers(table, &row.lake, row.id);
         TM_Result::TM_Ok
     };

@@ -62,7 +62,7 @@ impl ColdBounds {
         if lake.is_tier()
             && !table_changes::is_changing(lake.table)
             && gucs::indexes::trust_summaries()
-            && !bulk::has_pending()
+            && !bulk::has_any()
             && session::with(|s| s.txn.write_count()) == 0
         {
             let found = lake_summary::newest(&lake.cold.table)?;

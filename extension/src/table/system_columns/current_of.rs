@@ -20,7 +20,7 @@ use pgrx::{
 use super::{ctids, cursor_tids};
 use crate::{
     catalog::{real_tables, table::Table},
-    delta::bulk::View,
+    delta::bulk::{self, View},
     engine::{row_set::RowSet, rowid},
     error::{Error, OrRaise, Result},
     fdw::Nested,
@@ -196,7 +196,10 @@ fn hold_row(
 ) -> Result<()> {
     lake.lock_rows()?;
     ctids::postpone_drains(lake.table);
-    // This gives the rows of earlier bulk writes the tombstones that lead to their new versions.
+    if tid::is_cold(at) && tid::row(at).and_then(bulk::replaced_by).is_some() {
+        // This gives the row the tombstone that leads to its new version.
+        bulk::new_versions::materialize(lake.delta)?;
+    }
     let view = View::new(Some(lake.delta), snapshot, true)?;
     let is_verified = |id| {
         let has_row = |(changes, rows): &(u32, RowSet)| *changes == lake.own_changes() && rows.contains(id);

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     catalog::embedded,
+    delta::bulk::new_versions,
     engine::row_set::RowSet,
     error::{OrRaise, Result},
     fdw::Nested,
@@ -254,7 +255,8 @@ impl ColdRows {
         // UPDATE gives its rows other positions.
         let may_remember = plan.is_for_write
             && estate.crosscheck_snapshot().is_none()
-            && !xact::is_serializable();
+            && !xact::is_serializable()
+            && !new_versions::exist(lake.delta);
         self.key = may_remember.then(|| heap.key(lake.own_changes())).flatten();
         if let Some(id) = self.key.as_deref().and_then(old_rows::by_key) {
             let is_live = cold_row::is_visible(&lake, id, snapshot);
