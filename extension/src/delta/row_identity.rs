@@ -21,6 +21,11 @@ unsafe extern "C" {
     fn datumIsEqual(one: pg_sys::Datum, other: pg_sys::Datum, is_by_value: bool, length: i32) -> bool;
 }
 
+unsafe extern "C-unwind" {
+    /// `utils/datum.h`; not part of the generated bindings.
+    fn datum_image_eq(one: pg_sys::Datum, other: pg_sys::Datum, is_by_value: bool, length: i32) -> bool;
+}
+
 pub struct Identity {
     /// The bytes of the columns to which a foreign key could refer.
     pub key: Vec<u8>,
@@ -56,6 +61,23 @@ pub fn is_kept(table: Rel<'_>, at: pg_sys::ItemPointerData, new: Slot<'_>) -> bo
     let is_kept = !columns.is_empty() && table.read_tuple(at, Snapshot::any(), has_same_key) == Some(true);
     columns.free();
     is_kept
+}
+
+/// Whether two versions of a row have the same bytes in a column.
+pub fn is_same(old: Slot<'_>, new: Slot<'_>, number: i16) -> bool {
+    let column = old.descriptor().column(number);
+    match (old.column(number), new.column(number)) {
+        // SAFETY: both values have the type of the column. The boundary turns an ERROR into an unwinding panic.
+        (Some(before), Some(after)) => unsafe {
+            pg_sys::ffi::pg_guard_ffi_boundary(|| datum_image_eq(before, after, column.attbyval, column.attlen.into()))
+        },
+        (before, after) => before.is_none() && after.is_none(),
+    }
+}
+
+/// Returns the columns to which a foreign key could refer, and in which two versions of a row differ.
+pub fn changed_keys(table: Rel<'_>, old: Slot<'_>, new: Slot<'_>) -> Vec<i16> {
+    KeyColumns::of(table).iter().filter(|number| !is_same(old, new, *number)).collect()
 }
 
 /// The columns to which a foreign key could refer, as a set in the current memory context.

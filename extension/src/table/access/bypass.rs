@@ -10,6 +10,7 @@ use super::old_rows;
 use crate::{
     catalog::table_changes,
     convert::storable,
+    delta::row_identity,
     error::Result,
     pg::{
         catalog,
@@ -25,11 +26,6 @@ use crate::{
     },
     txn::row_sender::ModifyKind,
 };
-
-unsafe extern "C-unwind" {
-    /// `utils/datum.h`; not part of the generated bindings.
-    fn datum_image_eq(one: pg_sys::Datum, other: pg_sys::Datum, is_by_value: bool, length: i32) -> bool;
-}
 
 /// Whether no trigger, index or DDL needs any row of a change to be in the heap part. Logical decoding may need them too.
 pub fn suits_all_rows(table: Rel<'_>, kind: ModifyKind) -> bool {
@@ -120,7 +116,7 @@ impl UpdateRule {
 
 impl Index {
     fn admits(&self, old: Slot<'_>, new: Slot<'_>) -> bool {
-        let is_kept = |number: &i16| *number > 0 && is_same(old, new, *number);
+        let is_kept = |number: &i16| *number > 0 && row_identity::is_same(old, new, *number);
         // SAFETY: the index is that of the entries, and an UPDATE has all columns of its new row.
         let fits = |entries: &Entries, index: Rel<'_>| unsafe { entries.check(index, new) }.is_ok();
         self.attributes.iter().all(is_kept)
@@ -129,17 +125,6 @@ impl Index {
                     !index.index_form().is_ready || fits(entries, index)
                 })
             })
-    }
-}
-
-fn is_same(old: Slot<'_>, new: Slot<'_>, number: i16) -> bool {
-    let column = old.descriptor().column(number);
-    match (old.column(number), new.column(number)) {
-        // SAFETY: both values have the type of the column. The boundary turns an ERROR into an unwinding panic.
-        (Some(before), Some(after)) => unsafe {
-            pg_sys::ffi::pg_guard_ffi_boundary(|| datum_image_eq(before, after, column.attbyval, column.attlen.into()))
-        },
-        (before, after) => before.is_none() && after.is_none(),
     }
 }
 

@@ -165,6 +165,10 @@ impl ColdRow<'_> {
         Some((copy.t_self, command + 1))
     }
 
+    pub fn changed_keys(&self, new: Slot<'_>) -> Vec<i16> {
+        row_identity::changed_keys(self.table, self.slot, new)
+    }
+
     /// Keeps the row for a trigger that fetches it after its scan has gone on.
     pub fn remember(&self) {
         old_rows::remember(self.id, self.slot, true).or_raise();

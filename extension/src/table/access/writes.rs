@@ -149,7 +149,7 @@ pub unsafe extern "C-unwind" fn update(
             }
         };
         if result == TM_Result::TM_Ok && *mode == LockTupleMode::LockTupleNoKeyExclusive {
-            keys::note_unchanged(table.oid(), new.tid());
+            keys::note_unchanged(table.oid(), new.tid(), Vec::new());
         }
         result
     }
@@ -200,6 +200,9 @@ unsafe extern "C-unwind" fn update_cold(
                 inherit_lock(table, new);
             }
             row.remove(stubs, stub, Some((new.tid(), identity.hash)), command);
+            if !keeps_key {
+                keys::note_unchanged(table.oid(), new.tid(), row.changed_keys(new));
+            }
             if triggers::of(table).is_some_and(|triggers| triggers.trig_update_after_row) {
                 row.remember();
             }

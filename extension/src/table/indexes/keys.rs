@@ -11,7 +11,10 @@ mod known;
 pub mod lake_state;
 pub mod probe;
 
-use std::{cell::Cell, ffi::c_char};
+use std::{
+    cell::{Cell, RefCell},
+    ffi::c_char,
+};
 
 use pgrx::{
     pg_guard,
@@ -32,20 +35,31 @@ use crate::{
 use lake_state::LakeState;
 
 thread_local! {
-    /// The row that the last write created, if it was an UPDATE that kept all keys.
-    static UNCHANGED: Cell<Option<(pg_sys::Oid, u64)>> = const { Cell::new(None) };
+    /// The row that the last write created if it was an UPDATE, and the columns of unique keys that it changed.
+    static UPDATED: RefCell<Option<(pg_sys::Oid, u64, Vec<i16>)>> = const { RefCell::new(None) };
     /// The state of the lake in which the last check for a duplicate began.
     static CHECKED: Cell<LakeState> = const { Cell::new(LakeState::UNKNOWN) };
 }
 
-/// Records that a new version of a row has the keys of the old one, so that no cold row can have them.
-pub fn note_unchanged(table: pg_sys::Oid, at: ItemPointerData) {
-    UNCHANGED.set(Some((table, rowid::of_delta(at))));
+/// Records that a new version of a row has the keys of the old one, except for those with a `changed` column. No cold row
+/// can have such a key.
+pub fn note_unchanged(table: pg_sys::Oid, at: ItemPointerData, changed: Vec<i16>) {
+    UPDATED.set(Some((table, rowid::of_delta(at), changed)));
+}
+
+/// Whether the last write has kept a row's key in an index on plain columns. It cannot fail.
+fn has_kept_key(table: Rel<'_>, index: Rel<'_>, at: ItemPointerData) -> bool {
+    UPDATED.with_borrow(|updated| {
+        updated.as_ref().is_some_and(|(own, row, changed)| {
+            (*own, *row) == (table.oid(), rowid::of_delta(at))
+                && !index.key_attributes().iter().any(|number| changed.contains(number))
+        })
+    })
 }
 
 /// Forgets the last write, before the next one.
 pub fn forget_unchanged() {
-    UNCHANGED.set(None);
+    UPDATED.set(None);
 }
 
 /// Whether no cold row has a key. Unless `is_tentative` is set, it waits for a transaction that is removing such a row. With
@@ -112,7 +126,7 @@ pub unsafe extern "C-unwind" fn insert(
         let insert_entry = || original!(index, aminsert(index, values, nulls, at, table, check, is_unchanged, info));
         let (table, index) = (Rel::new(table), Rel::new(index));
         // `is_unchanged` is only a hint. A row with a deferred check may be a duplicate already.
-        let keeps_key = UNCHANGED.get() == Some((table.oid(), rowid::of_delta(*at)))
+        let keeps_key = has_kept_key(table, index, *at)
             && index.index_form().is_immediate
             && (*info).ii_Predicate.is_null()
             && (*info).ii_Expressions.is_null();

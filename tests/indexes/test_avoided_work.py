@@ -1,4 +1,4 @@
-"""The cold rows that an OFFSET discards are not built, and a generic plan is priced by its real work."""
+"""Statements avoid work on cold rows that their results do not need, as for the rows that an OFFSET discards."""
 
 import os
 import re
@@ -7,6 +7,7 @@ import orders
 import pytest
 from conftest import SCRATCH
 from orders import COLD, TIERED, time_of
+from probe import fails
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 FORMS = [*TIERED, "iceberg"]
@@ -16,7 +17,7 @@ INDEX = "SET LOCAL coldfront.force_plan = index"
 
 @pytest.fixture(scope="module")
 def shop():
-    with orders.Shop(SCRATCH / f"offsets-{os.getpid()}") as shop:
+    with orders.Shop(SCRATCH / f"avoided-work-{os.getpid()}") as shop:
         for form in "heap", *FORMS:
             orders.create(shop, form)
         yield shop
@@ -74,3 +75,16 @@ def test_a_prepared_statement_keeps_its_index(shop, form):
                 assert len(db.execute(f"EXECUTE day({time_of(first)}, {time_of(first + 450)})").fetchall()) == 5
         db.execute("ROLLBACK")
     assert work.queries == 0
+
+
+def test_filling_a_unique_column_does_not_look_up_the_other_keys(shop):
+    with shop.session("by_rows") as db:
+        db.execute("SET ROLE NONE; BEGIN; ALTER TABLE orders ADD serial int UNIQUE")
+        with shop.counting() as work:
+            db.execute("UPDATE orders SET serial = id WHERE id <= 300")
+        assert work.requests < 30
+        db.execute("SAVEPOINT filled")
+        for change in "serial = 7", "serial = 5000, id = 400":
+            fails(db, f"UPDATE orders SET {change} WHERE id = 301", "23505")
+            db.execute("ROLLBACK TO filled")
+        db.execute("ROLLBACK")
