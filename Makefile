@@ -133,6 +133,9 @@ crowd: install ## check that none of many writers on three servers starves; SECO
 fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= ROLLUPS= SESSIONS= SEARCHES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows|xmin|zero KIND= KEY= CATALOG=rest|embedded BACKGROUND=1
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KIND),--kind $(KIND)) $(if $(KEY),--key $(KEY)) $(if $(BACKGROUND),--background) $(if $(CATALOG),--catalog $(CATALOG))
+.PHONY: fuzz-migrations
+fuzz-migrations: install ## compare PostgreSQL, PyIceberg and DuckDB with a heap table after each step of a random migration; STEPS= SEED= CATALOG=rest|embedded|default
+	@COLDFRONT_CASE_LIMIT_S=0 DDL_STEPS=$(or $(STEPS),300) DDL_SEED=$(or $(SEED),$$$$) .local/venv/bin/python -m pytest -q tests/ddl/test_random_migrations.py $(if $(CATALOG),-k $(CATALOG))
 bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|space|logged|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|indexes|rollups|idle|scale|plans|searches|sessions|migrations OPTIONS=
 	@PROFILE=release $(MAKE) install && .local/venv/bin/python tests/bench/stamp.py && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 ifeq ($(WHAT)$(BENCH_QUERIES),application)

@@ -33,6 +33,7 @@ LISTS = {
     "text[]": "'{}'", "varchar[]": """'{"a,b",NULL,"NULL"," ","q\\"\\\\"}'""", "int[]": "'[0:1][1:2]={{1,2},{3,NULL}}'", "boolean[]": "'{t,f}'",
     "numeric(6,2)[]": "'{-0.05}'", "date[]": "'{2020-01-01,infinity}'", "timestamptz[]": "'{2020-01-01 00:00+02}'", "float8[]": "'{0.1,NaN}'",
     "uuid[]": "'{f0000000-0000-0000-0000-000000000007}'", "bytea[]": r"ARRAY['\x00ff'::bytea]", "mood[]": "'{ok}'",
+    "real[]": "'{0.1,NULL,NaN,-Infinity,1e-40}'",
 }  # fmt: skip
 OTHER_READER = "GRANT SELECT ON coldfront_catalog.iceberg_tables TO shop"
 NO_OTHER_READER = "REVOKE ALL ON coldfront_catalog.iceberg_tables FROM shop"
@@ -144,6 +145,39 @@ def test_arrays_have_their_defaults_before_and_after_compaction(t: Twins) -> Non
             t.agree("SELECT r::text FROM {0} AS r WHERE id = 4", "SELECT count(*) FROM {0} WHERE c1 @> '{\"a,b\"}'")
         t.compact()
     assert t.stored("c0") == [["x"], *[[]] * 8] and "nothing to do" in t.compact()
+
+
+@pytest.mark.parametrize(
+    "column", ["real DEFAULT 'NaN'", "float8 DEFAULT '-Infinity'", "date DEFAULT '0044-03-15 BC'", "timestamptz DEFAULT '12000-01-01'", "real[] DEFAULT '{}'"]
+)
+def test_defaults_that_raw_sql_cannot_be_shown(t: Twins, column: str) -> None:
+    t.create()
+    assert t.alter(f"ADD c {column}") == 0
+    t.both("CREATE INDEX ON {0} (id)", "CREATE INDEX ON {0} (c)", "INSERT INTO {0} VALUES (10, 'a', NULL), (11, 'b', DEFAULT)")
+    t.drain()
+    assert t.raw("SELECT * FROM {0} WHERE id = 1") == [{"id": 1, "v": "v1"}]
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="until its data files have the column"):
+        t.change_raw("UPDATE {0} SET v = 'raw'")
+    for _ in "before", "after":
+        t.agree()
+        for setting in "on", "off":
+            with t.db.transaction():
+                t.db.execute(f"SET LOCAL enable_seqscan = {setting}")
+                t.agree("SELECT r::text FROM {0} AS r WHERE id = 4", f"SELECT sum(id) FROM {{0}} WHERE c = {column.partition('DEFAULT')[2]}")
+        t.compact()
+    assert t.raw("SELECT count(c) AS n FROM {0}") == [{"n": 10}] and not t.hidden()
+
+
+def test_columns_whose_names_differ_only_in_case(t: Twins) -> None:
+    t.create()
+    assert t.alter('ADD "V" int DEFAULT 1, ADD filename text DEFAULT \'f\'') == 0
+    for _ in "before", "after":
+        t.both("INSERT INTO {0} SELECT max(id) + 1, 'a', 2, 'b' FROM {0}")
+        t.drain()
+        t.agree()
+        t.compact()
+    names = t.iceberg().schema().column_names
+    assert len({name.lower() for name in names}) == 4 and t.stored(names[2]) == [*[1] * 9, 2, 2]
 
 
 def test_queries_keys_and_later_changes_of_the_column(t: Twins) -> None:
@@ -272,6 +306,40 @@ def test_the_property_and_older_files_are_protected(t: Twins) -> None:
     t.agree()
 
 
+def test_a_visible_column_that_files_lack(t: Twins) -> None:
+    """Releases up to 0.5.0 recorded the default of a column without hiding it."""
+    t.create()
+    t.alter("ADD n int")
+    t.db.execute(f"SELECT coldfront._set_lake_property(iceberg_table, 'coldfront.initial-default.3', '05000000'),"
+                 f" coldfront._unguarded(NULL, coldfront._default_marker(foreign_table, 'n')) FROM coldfront._entry_of('{t.schema}.t')")  # fmt: skip
+    t.db.execute("UPDATE h SET n = 5")
+    reported = f"SELECT count(*) FROM coldfront.check('1 min') WHERE problem ~ 'read NULL instead of the default of n in {t.schema}'"
+    t.both("INSERT INTO {0} VALUES (10, 'a', 6), (11, 'b', NULL)")
+    t.drain()
+    t.alter("ADD later int DEFAULT 1")
+    t.agree()
+    assert t.stored("n") == [*[None] * 9, 6, None] and t.hidden() == ["later"]
+    assert t.raw("SELECT sum(n)::INT AS n FROM {0}") == [{"n": 51}] and t.db.execute(reported).fetchone() == (1,)
+    with pytest.raises(Exception, match="default of n"):
+        t.iceberg().delete("id = 1")
+    t.compact()
+    t.agree()
+    assert t.stored("n") == [*[5] * 9, 6, None] and t.db.execute(reported).fetchone() == (0,)
+
+
+@pytest.mark.parametrize("defers", [False, True])
+def test_an_adopted_table_defers_a_default_only_on_request(t: Twins, defers: bool) -> None:
+    t.create()
+    t.db.execute("SELECT coldfront.release_iceberg_table(%s, 't')", [t.schema])
+    t.db.execute("SELECT coldfront.adopt_iceberg_table(%s, 't', p_writable => true)", [t.schema])
+    t.db.execute(f"ALTER TABLE t OWNER TO shop; SET coldfront.defer_defaults = {defers}")
+    assert t.alter("ADD n int DEFAULT 5") == (0 if defers else 1)
+    t.both("UPDATE {0} SET n = 6 WHERE id = 1")
+    t.agree()
+    t.compact()
+    assert t.stored("n") == [6, *[5] * 8]
+
+
 def test_a_table_that_is_left_to_other_programs(t: Twins) -> None:
     t.create()
     t.alter("ADD n int DEFAULT 5")
@@ -295,8 +363,8 @@ def test_the_rows_are_updated_where_the_default_cannot_wait(t: Twins) -> None:
         assert t.alter("ADD c int DEFAULT 5") == 1
         t.db.execute(NO_OTHER_READER)
     assert t.stored("c") == [5] * 9
-    t.alter("ADD a real[] DEFAULT '{1}', ADD n int DEFAULT 6, ADD f real DEFAULT 'NaN', "
-            "ADD large text DEFAULT repeat('x', 5000), ADD d date DEFAULT '0044-03-15 BC'")  # fmt: skip
+    t.db.execute("CREATE TYPE pair AS (a int, b text)")
+    t.alter("ADD p pair DEFAULT '(1,x)', ADD n int DEFAULT 6, ADD large text DEFAULT repeat('x', 5000)")
     t.agree()
     assert set(t.hidden()) <= {"n"}
     fails(t.db, "ALTER TABLE t ADD never date DEFAULT 'infinity'", "22008")

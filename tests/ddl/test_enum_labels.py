@@ -34,6 +34,23 @@ MOOD = "(enum_range(NULL::mood))[id % 4]"
 RENAME = "ALTER TYPE mood RENAME VALUE '{}' TO '{}'".format
 
 
+def test_a_notice_comes_before_the_rewrite(bare, db):
+    db.execute(f"{TYPES}; CREATE TABLE t USING iceberg AS SELECT id, {MOOD} AS m FROM generate_series(1, 8) AS id")
+    db.execute("CREATE TABLE heap AS TABLE t; SELECT coldfront.drain('t')")
+    before, notices = bare.files(), []
+    db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    # A rewrite that fails at its first step has been announced already.
+    with db.transaction(force_rollback=True):
+        db.execute("DECLARE c CURSOR FOR TABLE t; FETCH c")
+        fails(db, RENAME("ok", "fine"), "55006")
+    name = value(db, "SELECT current_schema")
+    expected = f'coldfront: {name}.t stays locked while its cold rows with the label "ok" are rewritten'
+    assert (notices, bare.files()) == ([expected], before)
+    fails(db, RENAME("ok", "sad"), "42710")
+    db.execute(RENAME("ok", "fine"))
+    assert notices == [expected] * 2 and bare.files() > before
+
+
 @pytest.mark.parametrize("form", FORMS)
 def test_cold_rows_follow_a_label(bare, db, tmp_path, form):
     name = value(db, "SELECT current_schema")

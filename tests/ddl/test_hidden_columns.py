@@ -2,72 +2,24 @@
 
 from __future__ import annotations
 
-import itertools
 import os
-import random
 
 import pytest
 from bare import Bare
-from compact import Compactor
 from conftest import SCRATCH
 from exchange import SCHEMA, Lake, both_catalogs
+from outside_twin import Table
 from probe import fails
-from rest_endpoint import new_duckdb
 from stack import wait_until
 from warehouse import sql_catalog
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
-STEPS = int(os.environ.get("DDL_STEPS", 20))
-DEFAULTS = [("int", "7", "8"), ("boolean", "false", "true"), ("text", "'new'", "'old'"), ("numeric(9,2)", "1.5", "2"), ("text[]", "'{}'", "'{a}'")]
-_numbers = itertools.count()
 
 
 @pytest.fixture(scope="module")
 def lakes(own_stack):
     with both_catalogs(own_stack, "-hidden") as made:
         yield made
-
-
-class Table:
-    """An Iceberg table and its heap twin. In a statement, `@` stands for either."""
-
-    def __init__(self, lake: Lake, rows: int = 9) -> None:
-        self.lake, self.db, self.name = lake, lake.server.connect(prepare_threshold=None), f"t{next(_numbers)}"
-        self.db.execute(f"CREATE SCHEMA IF NOT EXISTS {SCHEMA}; SET search_path = {SCHEMA}")
-        self.db.execute(f"CREATE TABLE {self.name}_heap (id int); CREATE TABLE {self.name} (id int) USING iceberg")
-        self.run(f"INSERT INTO @ SELECT generate_series(1, {rows})")
-
-    def run(self, statement: str) -> None:
-        for name in self.name, f"{self.name}_heap":
-            self.db.execute(statement.replace("@", name))
-        self.db.execute("SELECT coldfront.drain(%s)", [self.name])
-
-    def compact(self) -> None:
-        Compactor(self.lake.server, self.lake.server.dir).compact(f"{SCHEMA}.{self.name}")
-
-    def load(self):
-        return self.lake.catalog.load_table((SCHEMA, self.name))
-
-    def files(self) -> set[str]:
-        return {task.file.file_path for task in self.load().scan().plan_files()}
-
-    def seen(self) -> list[str]:
-        """Returns the columns that other engines see, after comparing their values and PostgreSQL's with the heap table."""
-        everything = "SELECT r::text FROM {} AS r ORDER BY id"
-        assert self.db.execute(everything.format(self.name)).fetchall() == self.db.execute(everything.format(f"{self.name}_heap")).fetchall()
-        table = self.load()
-        found = table.scan().to_arrow().sort_by("id")
-        expected = self.db.execute(f"SELECT {', '.join(found.column_names)} FROM {self.name}_heap ORDER BY id").fetchall()
-        assert [tuple(row.values()) for row in found.to_pylist()] == expected
-        with new_duckdb() as reader:
-            if store := getattr(self.lake.catalog, "properties", {}).get("s3.endpoint"):
-                key, secret = (self.lake.catalog.properties[f"s3.{name}"] for name in ("access-key-id", "secret-access-key"))
-                address = store.removeprefix("http://")
-                reader.execute(f"CREATE SECRET (TYPE s3, KEY_ID '{key}', SECRET '{secret}', ENDPOINT '{address}', URL_STYLE 'path', USE_SSL false)")
-            rows = reader.execute("SELECT * FROM iceberg_scan(?) ORDER BY id", [table.metadata_location])
-            names = ", ".join(column[0] for column in rows.description)
-            assert rows.fetchall() == self.db.execute(f"SELECT {names} FROM {self.name}_heap ORDER BY id").fetchall()
-        return found.column_names
 
 
 @pytest.fixture(params=["rest", "embedded"])
@@ -111,38 +63,6 @@ def test_a_column_that_cannot_stay_hidden_is_filled(t, change):
     t.db.execute("SELECT coldfront.drain(%s)", [t.name])
     assert t.load().scan().to_arrow()["n"].to_pylist() == [5] * 8
     assert t.db.execute(f"SELECT count(*), sum(n) FROM {t.name}").fetchone() == (8, 40)
-
-
-def test_random_migrations(t):
-    """DDL_STEPS and DDL_SEED make a longer run."""
-    choices, columns, last_id = random.Random(int(os.environ.get("DDL_SEED", 1))), {}, 9
-    for number in range(STEPS):
-        name, old = f"c{number}", choices.choice([*columns, None])
-        action = choices.choice(["add", "add", "insert", "delete", "compact", "rollback", *["update", "rename", "drop", "widen"] * bool(old)])
-        print(number, action, old)
-        if action == "add":
-            columns[name] = kind, default, _ = choices.choice(DEFAULTS)
-            t.run(f"ALTER TABLE @ ADD {name} {kind} {choices.choice(['', f'DEFAULT {default}', f'DEFAULT {default}'])}")
-        elif action == "insert":
-            t.run(f"INSERT INTO @ (id) VALUES ({(last_id := last_id + 1)})")
-        elif action == "delete":
-            t.run(f"DELETE FROM @ WHERE id = {choices.randint(2, last_id)}")
-        elif action == "update":
-            t.run(f"UPDATE @ SET {old} = {choices.choice(['NULL', columns[old][2]])} WHERE id % 3 = {number % 3}")
-        elif action == "rename":
-            columns[name] = columns.pop(old)
-            t.run(f"ALTER TABLE @ RENAME {old} TO {name}")
-        elif action == "drop":
-            del columns[old]
-            t.run(f"ALTER TABLE @ DROP {old}")
-        elif action == "widen" and columns[old][0] == "int":
-            t.run(f"ALTER TABLE @ ALTER {old} TYPE bigint")
-        elif action == "rollback":
-            t.run(f"BEGIN; ALTER TABLE @ ADD {name} int DEFAULT 1; SAVEPOINT s; ALTER TABLE @ DROP {name}; ROLLBACK TO s; ROLLBACK")
-        elif action == "compact":
-            t.compact()
-            assert t.seen() == ["id", *(column.name for column in t.db.execute(f"TABLE {t.name} LIMIT 0").description[1:])]
-        t.seen()
 
 
 def test_the_server_fills_files_only_for_a_reader_or_on_request():

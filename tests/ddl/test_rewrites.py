@@ -226,7 +226,7 @@ def test_an_interrupted_rewrite_of_a_large_table_fails(t: Twins) -> None:
         lake_agrees(t, "id, n, v", -1)
 
 
-@pytest.mark.parametrize("change", ["ALTER id TYPE numeric", "ADD r float8 DEFAULT random()", "ADD f real DEFAULT 'NaN'"])
+@pytest.mark.parametrize("change", ["ALTER id TYPE numeric", "ADD r float8 DEFAULT random()", "ADD large text DEFAULT repeat('x', 5000)"])
 def test_the_indexes_are_ready_when_the_lock_ends(t: Twins, change: str) -> None:
     create(t, "wal")
     t.db.execute("ALTER TABLE t ADD PRIMARY KEY (id); CREATE INDEX ON t (v)")

@@ -100,6 +100,13 @@ pub enum ColumnChange {
     },
     /// Widens a column to a type in which its existing files can be read.
     Promote(Column),
+    /// Gives a column a new, hidden field of another type, which is read from the former one in the existing files.
+    Convert {
+        name: String,
+        r#type: serde_json::Value,
+        /// Other engines go on seeing the former field until the new one is revealed.
+        keeps_stand_in: bool,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

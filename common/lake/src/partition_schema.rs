@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use iceberg::spec::{NestedField, NestedFieldRef, PartitionSpec, Schema, SchemaRef, StructType, TableMetadata};
 
-/// Returns the current schema, amended with the source columns of `spec`. These have their types in `of`, or by default
+use crate::metadata::conversions::file_schema;
+
+/// Returns the schema of new files, amended with the source columns of `spec`. These have their types in `of`, or by default
 /// their latest types. Returns `None` if a source column cannot be found.
 pub fn schema_of(metadata: &TableMetadata, spec: &PartitionSpec, of: Option<&Schema>) -> Option<SchemaRef> {
-    let current = metadata.current_schema();
+    let current = &file_schema(metadata);
     let mut fields = current.as_struct().fields().to_vec();
     let mut is_current = true;
     for id in spec.fields().iter().map(|field| field.source_id) {

@@ -7,7 +7,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::{Schema as ArrowSchema, SchemaRef};
 use coldfront_lake::deletes::equality::Equality;
 use coldfront_lake::deletes::positions::{self, Positions};
-use coldfront_lake::metadata::{FullSchema, writable};
+use coldfront_lake::metadata::{conversions, writable};
 use coldfront_lake::parquet::source::Source;
 use coldfront_lake::parquet::writer::{FileWriter, Format, Written, zstd};
 use coldfront_lake::parquet::{adapt, data_file, recode};
@@ -78,7 +78,7 @@ impl Rewriter<'_> {
         };
         match unconverted {
             Err(Failure::SchemaMismatch) => {
-                let current = adapt::arrow_schema(&self.metadata.full_schema())?;
+                let current = adapt::arrow_schema(&conversions::file_schema(self.metadata))?;
                 match self.attempt(bin, &deletes, Some(current)).await {
                     Ok(rewritten) => Ok(rewritten),
                     Err(Failure::Error(error)) => Err(error),

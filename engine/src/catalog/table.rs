@@ -56,6 +56,7 @@ impl TableMetadata {
             format_version: self.format_version,
             columns: current.and_then(|schema| schema["fields"].as_array().cloned()).unwrap_or_default(),
             properties: self.properties.clone(),
+            ..Description::default()
         }
     }
 

@@ -130,6 +130,8 @@ pub trait ScanFile: FileReader {
     fn url(&self) -> &str;
     /// Returns the value that a column has in all rows, if the file may omit that column.
     fn constant(&self, field_id: i32) -> Option<&Option<Scalar>>;
+    /// Returns the ID under which the file has a top-level column. It differs if the column's type has changed since.
+    fn stored_id(&self, field_id: i32) -> i32;
     /// Returns the positions of the rows to skip.
     fn skipped_rows(&self) -> Option<&RoaringTreemap>;
     /// Returns a replacement for an error that DuckDB raised while it was reading this file.

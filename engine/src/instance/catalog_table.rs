@@ -10,7 +10,7 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_lake::catalog::{Catalog, TableId};
 use coldfront_lake::metadata::Loaded;
-use coldfront_lake::metadata::{defaults, hidden};
+use coldfront_lake::metadata::{conversions, defaults, hidden};
 use serde_json::{Value, json};
 
 use crate::catalog::client::{LoadedTable, TableMetadata as Outline};
@@ -128,14 +128,17 @@ pub fn combine(mut definition: Value, history: &Value, current: Value) -> Value 
 }
 
 /// Returns a definition with the properties of `state`, which name the table's owner and describe its files, and with any
-/// partition specs and schemas that only `state` has. The hidden columns and the defaults belong to the definition.
+/// partition specs and schemas that only `state` has. The properties of columns belong to the definition.
 pub fn with_columns_of(state: &Value, mut definition: Value) -> Value {
     for (list, id) in [("partition-specs", "spec-id"), ("schemas", "schema-id")] {
         let is_new = |item: &&Value| items(&definition, list).all(|known| known[id] != item[id]);
         let all = items(&definition, list).chain(items(state, list).filter(is_new));
         definition[list] = all.cloned().collect::<Value>();
     }
-    let is_about_columns = |key: &String| key == hidden::PROPERTY || key.starts_with(defaults::PROPERTY_PREFIX);
+    let is_about_columns = |key: &String| {
+        key == hidden::PROPERTY
+            || [defaults::PROPERTY_PREFIX, conversions::PROPERTY_PREFIX].iter().any(|it| key.starts_with(it))
+    };
     let properties = |of: &Value| of["properties"].as_object().cloned().unwrap_or_default().into_iter();
     let of_columns = properties(&definition).filter(|(key, _)| is_about_columns(key));
     definition["properties"] = properties(state).filter(|(key, _)| key != hidden::PROPERTY).chain(of_columns).collect();

@@ -10,9 +10,9 @@ use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::io::ObjectIo;
-use coldfront_lake::metadata::{FullSchema, unknown};
+use coldfront_lake::metadata::{FullSchema, columns, conversions, unknown};
 use coldfront_lake::store::object_url;
-use iceberg::spec::TableMetadata;
+use iceberg::spec::{NestedFieldRef, TableMetadata};
 use serde_json::{Value, json};
 
 use super::catalog_table::{CatalogTable, combine, current_snapshot, with_columns_of};
@@ -215,7 +215,13 @@ impl Instance {
 
 pub fn description(metadata: &TableMetadata) -> Description {
     let omitted = unknown::columns(metadata).into_iter().map(|(name, kind)| json!({"name": name, "type": kind}));
+    let conversion = |field: &NestedFieldRef| {
+        Some((columns::name_of(field).to_owned(), conversions::target_type(metadata, field)?.to_string()))
+    };
     Description {
+        conversions: metadata.full_schema().as_struct().fields().iter().filter_map(conversion).collect(),
+        represented: conversions::stand_ins(metadata).iter().map(|(field, _)| field.id).collect(),
+        updated_ms: metadata.last_updated_ms(),
         uuid: (!metadata.uuid().is_nil()).then(|| metadata.uuid().to_string()),
         location: metadata.location().to_owned(),
         format_version: metadata.format_version() as u32,

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use coldfront_lake::metadata::FullSchema;
 use coldfront_lake::parquet::checksum::BLOCK_BYTES;
 use coldfront_lake::{LakeError, Result};
 use tokio::task::JoinHandle;
@@ -176,7 +177,8 @@ impl FileCursor for Cursor {
         let all_rows_pass = self.waiting.len() == execution.file_count
             && self.waiting.iter().all(|(_, file)| execution.predicates.all_match_on(field_id, &file.statistics));
         if all_rows_pass {
-            execution.field_ids.retain(|id| *id != field_id);
+            let omitted = execution.scan.metadata.full_schema().as_struct().fields()[column].id;
+            execution.field_ids.retain(|id| *id != omitted);
         }
         all_rows_pass
     }

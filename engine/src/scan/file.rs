@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use coldfront_core::frame::Failure;
 use coldfront_core::sqlstate;
+use coldfront_lake::metadata::conversions;
 use coldfront_lake::{LakeError, Result};
 use futures::future::{try_join, try_join_all};
 use iceberg::spec::DataFileFormat;
@@ -95,9 +96,10 @@ impl OpenFile {
         }
 
         self.needed_rows = groups.iter().map(|(_, group)| group.rows.end - group.rows.start).sum();
+        let read: Vec<i32> = execution.field_ids.iter().map(|id| self.stored_id(*id)).collect();
         let needed = |group: &RowGroup| {
             let chunks = group.chunks.iter().zip(&ids);
-            let chunks = chunks.filter(|(_, id)| id.is_some_and(|id| execution.field_ids.contains(&id)));
+            let chunks = chunks.filter(|(_, id)| id.is_some_and(|id| read.contains(&id)));
             chunks.map(|(chunk, _)| chunk.bytes.clone()).collect()
         };
         execution.read_ahead.add(
@@ -191,6 +193,11 @@ impl ScanFile for OpenFile {
 
     fn constant(&self, field_id: i32) -> Option<&Option<Scalar>> {
         self.file.constants.iter().find(|(id, _)| *id == field_id).map(|(_, value)| value)
+    }
+
+    fn stored_id(&self, field_id: i32) -> i32 {
+        let is_in_file = |id| self.footer.columns.iter().any(|(stored, _)| *stored == Some(id));
+        conversions::stored_id(&self.execution.scan.metadata, field_id, is_in_file).unwrap_or(field_id)
     }
 
     fn skipped_rows(&self) -> Option<&RoaringTreemap> {

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
-use coldfront_lake::metadata::FullSchema;
+use coldfront_lake::metadata::{FullSchema, conversions};
 use iceberg::spec::{Datum, PrimitiveType, TableMetadata, Transform};
 use iceberg::transform::create_transform_function;
 
@@ -120,7 +120,8 @@ impl Predicate {
     }
 }
 
-/// Returns the ID and the type of a top-level column, if its statistics can be compared with values of its current type.
+/// Returns the ID under which a top-level column has its statistics, and its type, if they can be compared with values of
+/// that type.
 pub fn comparable_field(metadata: &TableMetadata, position: usize) -> Option<(i32, PrimitiveType)> {
     let schema = metadata.full_schema();
     let field = schema.as_struct().fields().get(position)?;
@@ -128,7 +129,7 @@ pub fn comparable_field(metadata: &TableMetadata, position: usize) -> Option<(i3
     // The promotion of a date to a timestamp is the only one that changes the unit.
     let mut versions = metadata.schemas_iter().filter_map(|schema| schema.field_by_id(field.id));
     let was_date = versions.any(|version| version.field_type.as_primitive_type() == Some(&PrimitiveType::Date));
-    (!was_date || *kind == PrimitiveType::Date).then(|| (field.id, kind.clone()))
+    (!was_date || *kind == PrimitiveType::Date).then(|| (conversions::ordering_id(metadata, field), kind.clone()))
 }
 
 fn listed_values(filter: &Filter) -> Option<Vec<Scalar>> {

@@ -5,9 +5,8 @@
 use std::sync::Arc;
 
 use coldfront_core::history::{Point, State};
-use coldfront_lake::metadata::defaults;
 use coldfront_lake::metadata::summary::RESTORED_SNAPSHOT;
-use coldfront_lake::metadata::{FullSchema, columns};
+use coldfront_lake::metadata::{FullSchema, columns, conversions, defaults};
 use coldfront_lake::{Result, history};
 use iceberg::spec::{NestedFieldRef, Schema, Snapshot, SnapshotRef, TableMetadata};
 
@@ -75,7 +74,9 @@ pub async fn search(
 
 /// Returns the states that can still be read, oldest first. If a point is given, returns only those that match it.
 fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
-    let log = log(metadata);
+    let (log, now) = (log(metadata), &metadata.full_schema());
+    let former: Vec<_> =
+        now.as_struct().fields().iter().flat_map(|it| conversions::former_ids(metadata, it.id)).collect();
     let state = |(at, entry): (usize, &Entry)| {
         let (snapshot, next) = (metadata.snapshot_by_id(entry.snapshot_id)?, log.get(at + 1));
         let replaced_ms = next.filter(|next| !next.follows_gap).map(|next| next.time_ms);
@@ -83,7 +84,6 @@ fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
             Point::Snapshot(id) => id == entry.snapshot_id,
             Point::Time(ms) => entry.time_ms <= ms && (next.is_none() || replaced_ms.is_some_and(|end| ms < end)),
         });
-        let now = &metadata.full_schema();
         let then = snapshot.schema_id().and_then(|id| metadata.schema_by_id(id)).unwrap_or(now);
         let name = |field: &NestedFieldRef| columns::name_of(field).to_owned();
         matches.then(|| State {
@@ -94,10 +94,13 @@ fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
             operation: if is_rollback(snapshot) { "rollback" } else { snapshot.summary().operation.as_str() }.into(),
             summary: snapshot.summary().additional_properties.clone(),
             added_columns: only_in(now, then)
+                .filter(|field| {
+                    conversions::stored_id(metadata, field.id, |id| then.field_by_id(id).is_some()).is_none()
+                })
                 .filter(|field| defaults::of(metadata, field).is_none())
                 .map(name)
                 .collect(),
-            dropped_columns: only_in(then, now).map(name).collect(),
+            dropped_columns: only_in(then, now).filter(|field| !former.contains(&field.id)).map(name).collect(),
         })
     };
     log.iter().enumerate().filter_map(state).collect()

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
-use coldfront_lake::metadata::{FullSchema, NewFile, defaults, hidden};
+use coldfront_lake::metadata::{FullSchema, NewFile, conversions, defaults, hidden};
 use coldfront_lake::read::Reader;
 use iceberg::TableUpdate;
-use iceberg::spec::{DataContentType, TableMetadata};
+use iceberg::spec::{DataContentType, NestedField, TableMetadata};
 
 use super::{LakeTransaction, pending_defaults};
 use crate::error::failure;
@@ -36,7 +36,7 @@ impl LakeTransaction {
         if after.is_none() || (before == after && !sets_schema) {
             return Ok((current, updates));
         }
-        let full = if sets_schema { current.current_schema().clone() } else { current.full_schema() };
+        let full = if sets_schema { current.current_schema().clone() } else { conversions::file_schema(&current) };
         let mut ids = hidden::field_ids(&current);
         if !ids.is_disjoint(&layout_sources(&current))
             || full.as_struct().fields().iter().all(|it| ids.contains(&it.id))
@@ -65,11 +65,16 @@ impl LakeTransaction {
     }
 
     /// A program that rewrites files drops the columns that it does not see, and only the embedded catalog can refuse its
-    /// commit. With any other, a column therefore stays hidden only while no file has another value than its default.
+    /// commit. With any other, a column therefore stays hidden only while no file has another value than its default. With
+    /// every catalog, a stand-in stays only while it has all values of its column.
     pub(super) fn note_new_files(&mut self, table: &TableRef, metadata: &TableMetadata, files: &[NewFile]) {
-        let fields = if self.instance.lake.is_embedded() { Vec::new() } else { hidden::fields(metadata) };
+        let (fields, is_embedded) = (hidden::fields(metadata), self.instance.lake.is_embedded());
+        let may_stay_hidden = |field: &NestedField, file| match conversions::stand_in(metadata, field.id) {
+            Some(stand_in) => conversions::is_represented_in(file, field, stand_in),
+            None => is_embedded || defaults::is_constant_in(metadata, field, file),
+        };
         let mut data = files.iter().map(|new| &new.file).filter(|file| file.content_type() == DataContentType::Data);
-        if data.any(|file| !fields.iter().all(|field| defaults::is_constant_in(metadata, field, file))) {
+        if data.any(|file| !fields.iter().all(|field| may_stay_hidden(field, file))) {
             self.unfilled.insert(table.clone());
         }
     }
@@ -85,7 +90,8 @@ impl LakeTransaction {
         ids.extend(hidden::field_ids(&metadata));
         let full = metadata.full_schema();
         let fields: Vec<_> = full.as_struct().fields().iter().filter(|field| ids.contains(&field.id)).collect();
-        if !self.instance.lake.is_embedded() {
+        // A stand-in that files lack is not among these fields.
+        if !self.instance.lake.is_embedded() || fields.len() < ids.len() {
             self.unfilled.insert(table.clone());
             return Ok(());
         }

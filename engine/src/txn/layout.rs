@@ -3,7 +3,7 @@
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::{partition, sqlstate};
-use coldfront_lake::metadata::{FullSchema, columns};
+use coldfront_lake::metadata::{FullSchema, columns, conversions};
 use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, PartitionField, PrimitiveType, Schema, TableMetadata, Transform};
 use serde_json::{Value, json};
@@ -106,7 +106,7 @@ fn resolve<'a>(
 }
 
 pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> Updates {
-    let mut fields = Vec::new();
+    let (mut fields, schema) = (Vec::new(), metadata.full_schema());
     for text in keys {
         let (rest, place) = strip_keyword(text, &["first", "last"]);
         let (rest, nulls) = match strip_keyword(rest, &["nulls"]) {
@@ -119,7 +119,7 @@ pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> U
         })?;
         let nulls = nulls.unwrap_or(if direction == Some("desc") { "first" } else { "last" });
         fields.push(json!({
-            "source-id": column(table, &metadata.full_schema(), &term.column)?.id, "transform": "identity",
+            "source-id": conversions::ordering_id(metadata, column(table, &schema, &term.column)?), "transform": "identity",
             "direction": direction.unwrap_or("asc"), "null-order": format!("nulls-{nulls}"),
         }));
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use coldfront_lake::LakeError;
-use coldfront_lake::metadata::{defaults, hidden};
+use coldfront_lake::metadata::{conversions, defaults, hidden};
 use coldfront_lake::read::Reader;
 use futures::TryStreamExt;
 use iceberg::spec::{DataContentType, Operation, SnapshotRef, TableMetadata};
@@ -39,11 +39,18 @@ pub async fn endangered(
     metadata: &TableMetadata,
     next: &TableMetadata,
 ) -> Result<BTreeSet<i32>, LakeError> {
-    let is_changed = |id: &i32| defaults::property(next, *id) != defaults::property(metadata, *id);
+    let is_changed = |id: &i32| {
+        defaults::property(next, *id) != defaults::property(metadata, *id)
+            || conversions::property(next, *id) != conversions::property(metadata, *id)
+    };
+    let represented = |of: &TableMetadata| -> BTreeSet<i32> {
+        conversions::stand_ins(of).iter().map(|(field, _)| field.id).collect()
+    };
     let mut ids: BTreeSet<_> = defaults::field_ids(metadata).into_iter().filter(is_changed).collect();
     if hidden::fields(next) != hidden::fields(metadata) || hidden::check("", next).is_err() {
         ids.extend(hidden::field_ids(metadata));
     }
+    ids.extend(&represented(metadata) - &represented(next));
     for added in next.snapshots().filter(|snapshot| metadata.snapshot_by_id(snapshot.snapshot_id()).is_none()) {
         let parent = |child: &&SnapshotRef| {
             let id = child.parent_snapshot_id()?;
@@ -54,8 +61,9 @@ pub async fn endangered(
         let base = ancestors.find_map(|ancestor| metadata.snapshot_by_id(ancestor.snapshot_id()));
         // An append without a known ancestor replaces the table's contents.
         if added.summary().operation != Operation::Append || base.is_none() {
-            ids.extend(hidden::field_ids(metadata));
-            ids.extend(in_snapshot(reader, metadata, base.or(metadata.current_snapshot())).await?);
+            let lacking = in_snapshot(reader, metadata, base.or(metadata.current_snapshot())).await?;
+            // The program copies the values of a column with its stand-in.
+            ids.extend(&(&lacking | &hidden::field_ids(metadata)) - &represented(metadata));
         }
     }
     Ok(ids)

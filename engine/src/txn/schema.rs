@@ -1,16 +1,17 @@
 //! Builds the updates that change a table's columns. No file is rewritten, because files identify columns by their IDs.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
-use coldfront_core::sqlstate;
 use coldfront_core::write::{Column, ColumnChange};
+use coldfront_core::{numeric, sqlstate};
 use coldfront_lake::metadata::FullSchema;
 use coldfront_lake::metadata::columns::{self, TakenNames};
-use coldfront_lake::metadata::hidden;
+use coldfront_lake::metadata::{conversions, defaults, hidden};
 use iceberg::TableUpdate;
-use iceberg::spec::{NestedField, NestedFieldRef, PrimitiveType, Schema, TableMetadata, Type};
+use iceberg::spec::{NestedField, NestedFieldRef, PrimitiveLiteral, PrimitiveType, Schema, TableMetadata, Type};
 use serde_json::{Value, json};
 
 use super::layout;
@@ -24,6 +25,7 @@ pub fn alter_schema(
 ) -> Result<Vec<TableUpdate>, Failure> {
     let (current, mut last_id) = (metadata.full_schema(), metadata.last_column_id());
     let mut fields = current.as_struct().fields().to_vec();
+    let mut hiding = Hiding::of(metadata);
     let refuse = |state, name: &str, problem: &str| {
         failure(state, format!("column \"{name}\" of Iceberg table {table} {problem}"))
     };
@@ -65,10 +67,28 @@ pub fn alter_schema(
                 }
                 *Arc::make_mut(&mut fields[at]).field_type = wider;
             }
+            ColumnChange::Convert { name, r#type, keeps_stand_in } => {
+                let (at, kind): (_, Type) =
+                    (existing(name, sqlstate::UNDEFINED_COLUMN)?, parse(table, r#type.clone())?);
+                if conversions::target_type(metadata, &fields[at]).is_none_or(|target| kind != Type::Primitive(target))
+                {
+                    return Err(refuse(sqlstate::SYNTAX_OR_ACCESS, name, &format!("cannot be read as {kind}")));
+                }
+                last_id += 1;
+                let field = Arc::new(NestedField { id: last_id, field_type: kind.into(), ..(*fields[at]).clone() });
+                hiding.convert(&fields[at], &field, *keeps_stand_in);
+                fields[at] = field;
+            }
         }
     }
     if fields.is_empty() {
         return Err(invalid(table, "it would have no columns"));
+    }
+    // The sort order may name a stand-in, so those stay in the schema until the hidden columns leave it.
+    for (id, stand_in) in &hiding.stand_ins {
+        if fields.iter().any(|field| field.id == *id) {
+            conversions::append_stand_in(&mut fields, stand_in);
+        }
     }
     // A part of the identifier fields would not identify a row.
     let all = Schema::builder().with_fields(fields.clone()).with_identifier_field_ids(current.identifier_field_ids());
@@ -76,7 +96,51 @@ pub fn alter_schema(
     let schema = schema.map_err(|error| invalid(table, error.message()))?;
     let mut updates = layout::free_names(table, metadata, &schema)?;
     updates.extend(hidden::make_current(metadata, schema));
+    if !hiding.properties.is_empty() {
+        updates.push(TableUpdate::SetProperties { updates: hiding.properties });
+    }
     Ok(updates)
+}
+
+/// The hidden fields of a table while its columns are being [converted](conversions).
+struct Hiding<'a> {
+    metadata: &'a TableMetadata,
+    fields: Vec<NestedFieldRef>,
+    /// Each stand-in follows the ID of its hidden field.
+    stand_ins: Vec<(i32, NestedFieldRef)>,
+    properties: HashMap<String, String>,
+}
+
+impl<'a> Hiding<'a> {
+    fn of(metadata: &'a TableMetadata) -> Self {
+        let stand_ins =
+            conversions::stand_ins(metadata).into_iter().map(|(field, it)| (field.id, it.clone())).collect();
+        Self { metadata, fields: hidden::fields(metadata), stand_ins, properties: HashMap::new() }
+    }
+
+    /// Lets `field` take over the values, the default and the stand-in of `former`.
+    fn convert(&mut self, former: &NestedFieldRef, field: &NestedFieldRef, keeps_stand_in: bool) {
+        if self.fields.extract_if(.., |it| it.id == former.id).count() > 0 {
+            self.stand_ins.iter_mut().filter(|(id, _)| *id == former.id).for_each(|(id, _)| *id = field.id);
+        } else if keeps_stand_in {
+            self.stand_ins.push((field.id, former.clone()));
+        }
+        self.fields.push(field.clone());
+        self.properties.insert(hidden::PROPERTY.to_owned(), json!(self.fields).to_string());
+
+        let ids = std::iter::once(former.id).chain(conversions::former_ids(self.metadata, former.id));
+        let ids: Vec<_> = ids.map(|id| id.to_string()).collect();
+        self.properties.insert(format!("{}{}", conversions::PROPERTY_PREFIX, field.id), ids.join(","));
+
+        let default = match (defaults::of(self.metadata, former), former.field_type.as_primitive_type()) {
+            (Some(PrimitiveLiteral::Int128(unscaled)), Some(PrimitiveType::Decimal { scale, .. })) => {
+                hex::encode(numeric::to_text(unscaled, *scale as u8))
+            }
+            (Some(PrimitiveLiteral::Long(micros)), _) => hex::encode(micros.to_le_bytes()),
+            _ => return,
+        };
+        self.properties.insert(format!("{}{}", defaults::PROPERTY_PREFIX, field.id), default);
+    }
 }
 
 /// See "Schema Evolution" in the table specification.

@@ -201,7 +201,9 @@ BEGIN
                 string_agg(format(', ALTER %I OPTIONS (ADD nested ''true'')', n), ''))) FROM unnest(v_nested) AS n;
     PERFORM coldfront._unguarded(NULL, coldfront._default_marker(v_foreign, f ->> 'name'))
        FROM coldfront._describe_lake_table(v_ref) AS d, jsonb_array_elements(d -> 'columns') AS f
-      WHERE d -> 'properties' ? ('coldfront.initial-default.' || (f ->> 'id')) AND f ->> 'name' = ANY (v_names);
+      WHERE d -> 'properties' ?| ARRAY['coldfront.initial-default.' || (f ->> 'id'),
+                                       'coldfront.former-fields.' || (f ->> 'id')]
+        AND f ->> 'name' = ANY (v_names);
     IF p_writable THEN
         PERFORM coldfront._construct_table(v_foreign, 'lake', coldfront._column_list(v_columns, v_checks), '{}');
         -- The readers of another program's table expect Iceberg's default, which is to have no delete files.

@@ -23,7 +23,8 @@ CREATE OR REPLACE FUNCTION coldfront._has_other_readers() RETURNS boolean
            OR coldfront._embedded_warehouse() IS DISTINCT FROM coldfront._default_warehouse();
 $$;
 
--- Returns the statement that marks a column with such a default. It spares all other tables a question to the engine.
+-- Returns the statement that marks a column with such a default, or with a former type. It spares all other tables a
+-- question to the engine.
 CREATE OR REPLACE FUNCTION coldfront._default_marker(p_foreign_table name, p_column name) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD initial_default ''true'')',
@@ -39,15 +40,15 @@ DECLARE
     v_field  jsonb;
     v_hidden jsonb;
 BEGIN
-    IF (coldfront._table(v_entry)).is_adopted IS NOT FALSE THEN
+    -- Automatic maintenance leaves an adopted table alone, so its other readers would wait for a manual compaction.
+    IF (coldfront._table(v_entry)).is_adopted IS NOT FALSE
+       AND NOT current_setting('coldfront.defer_defaults')::boolean THEN
         RETURN false;
     END IF;
     SELECT f, coalesce((d -> 'properties' ->> 'coldfront.hidden-columns')::jsonb, '[]') INTO v_field, v_hidden
       FROM coldfront._describe_lake_table(v_entry.iceberg_table) AS d, jsonb_array_elements(d -> 'columns') AS f
      WHERE coldfront._column_of_alias(f ->> 'name') = p_column AND d ->> 'format_version' = '2'
-       -- Lists of floats are read as vectors, not from the text of an array.
-       AND (jsonb_typeof(f -> 'type') = 'string'
-            OR jsonb_typeof(f -> 'type' -> 'element') = 'string' AND f -> 'type' ->> 'element' <> 'float');
+       AND 'string' IN (jsonb_typeof(f -> 'type'), jsonb_typeof(f -> 'type' -> 'element'));
     IF NOT FOUND THEN
         RETURN false;
     END IF;
@@ -66,24 +67,32 @@ CREATE OR REPLACE FUNCTION coldfront._may_have_pending_defaults(p_entry coldfron
                       AND 'initial_default=true' = ANY (attfdwoptions));
 $$;
 
--- Lists the columns of a table that other engines do not see, or returns NULL.
-CREATE OR REPLACE FUNCTION coldfront._hidden_columns(p_entry coldfront.tiered_views) RETURNS text
+-- Returns the hidden columns of a table with their Iceberg types. Other engines see one that has a stand-in with its
+-- former type, and the others not at all.
+CREATE OR REPLACE FUNCTION coldfront._hidden_fields(p_entry coldfront.tiered_views)
+    RETURNS TABLE (quoted text, type text, has_stand_in boolean, updated_at timestamptz)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF NOT coldfront._may_have_pending_defaults(p_entry) THEN
-        RETURN NULL;
+    IF coldfront._may_have_pending_defaults(p_entry) THEN
+        RETURN QUERY SELECT quote_ident(coldfront._column_of_alias(f ->> 'name')), f ->> 'type',
+                            d -> 'represented' @> (f -> 'id'), to_timestamp((d ->> 'updated_ms')::bigint / 1000)
+                       FROM coldfront._describe_lake_table(p_entry.iceberg_table) AS d,
+                            jsonb_array_elements((d -> 'properties' ->> 'coldfront.hidden-columns')::jsonb) AS f;
     END IF;
-    RETURN (SELECT string_agg(quote_ident(coldfront._column_of_alias(f ->> 'name')), ', ')
-              FROM jsonb_array_elements(
-                       coldfront._lake_property(p_entry.iceberg_table, 'coldfront.hidden-columns')::jsonb) AS f);
 END
+$$;
+
+-- Lists those columns, or returns NULL.
+CREATE OR REPLACE FUNCTION coldfront._hidden_columns(p_entry coldfront.tiered_views) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(quoted, ', ') FROM coldfront._hidden_fields(p_entry);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.fill_columns(p_relation regclass) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_call';
 COMMENT ON FUNCTION coldfront.fill_columns IS
-    'Asks the compactor to write the defaults of new columns to all data files, so that other engines see those '
-    'columns. It returns their names, or NULL if none is hidden';
+    'Asks the compactor to write new and converted columns to all data files, so that other engines see them as '
+    'PostgreSQL does. It returns their names, or NULL if none is hidden';
 
 CREATE OR REPLACE FUNCTION coldfront._do_fill_columns(p_relation regclass) RETURNS text
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -111,8 +120,9 @@ BEGIN
 END
 $$;
 
--- Whether the periodic drain of a table in a REST catalog should wait for the compactor to fill its hidden columns.
--- A drain with other values than the defaults would fill them itself. See engine/src/txn/hidden_columns.rs.
+-- Whether the periodic drain of a table should wait for the compactor to fill its hidden columns. A drain would fill
+-- them itself if it had a value that a decimal stand-in cannot hold or, with a REST catalog, another value than the
+-- default. See engine/src/txn/hidden_columns.rs.
 CREATE OR REPLACE FUNCTION coldfront._drain_awaits_columns(p_relation regclass) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN NOT coldfront._may_have_pending_defaults(v) THEN false
@@ -122,10 +132,14 @@ CREATE OR REPLACE FUNCTION coldfront._drain_awaits_columns(p_relation regclass) 
                 WHEN EXISTS (SELECT FROM coldfront.maintenance_run
                               WHERE (schema_name, table_name, task) = (v.schema_name, v.table_name, 'compact')
                                 AND failed)
-                     OR NOT EXISTS (SELECT FROM coldfront.lake_state
-                                     WHERE iceberg_table = v.iceberg_table AND committed_at > now() - interval '1 hour')
-                    THEN false
-                ELSE coldfront._hidden_columns(v) IS NOT NULL END
+                     OR NOT coldfront._has_other_readers() THEN false
+                WHEN coldfront._lake_is_embedded()
+                    THEN EXISTS (SELECT FROM coldfront._hidden_fields(v)
+                                  WHERE has_stand_in AND type = 'string' AND updated_at > now() - interval '1 hour')
+                WHEN EXISTS (SELECT FROM coldfront.lake_state
+                              WHERE iceberg_table = v.iceberg_table AND committed_at > now() - interval '1 hour')
+                    THEN EXISTS (SELECT FROM coldfront._hidden_fields(v) WHERE NOT has_stand_in OR type = 'string')
+                ELSE false END
       FROM coldfront._entry_of(p_relation) AS v;
 $$;
 
@@ -188,10 +202,14 @@ $$;
 -- The files that a drop keeps are those of the last commit, so it is too late to rewrite them.
 CREATE OR REPLACE FUNCTION coldfront._warn_of_pending_defaults(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_columns text;
 BEGIN
-    IF coldfront._has_other_readers() AND coldfront._hidden_columns(p_entry) IS NOT NULL THEN
+    v_columns := string_agg(quoted, ', ') FROM coldfront._hidden_fields(p_entry)
+                  WHERE coldfront._has_other_readers() AND NOT has_stand_in;
+    IF v_columns IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: the data files of % lack the default of %, which other programs do not see',
-            coldfront._view_of(p_entry), coldfront._hidden_columns(p_entry) USING ERRCODE = '55000';
+            coldfront._view_of(p_entry), v_columns USING ERRCODE = '55000';
     END IF;
     PERFORM coldfront._refuse_pending_defaults(p_entry, NULL);
 EXCEPTION
@@ -215,11 +233,13 @@ CREATE OR REPLACE FUNCTION coldfront._check_defaults(p_entry coldfront.tiered_vi
      WHERE c IS NOT NULL
     UNION ALL
     SELECT 'warning',
-           format('other programs do not see %s in %I.%I until the table has been compacted',
-                  c, p_entry.schema_name, p_entry.table_name),
+           format('other programs %s %s in %I.%I until the table has been compacted',
+                  CASE WHEN has_stand_in THEN 'see the former type of' ELSE 'do not see' END,
+                  string_agg(quoted, ', '), p_entry.schema_name, p_entry.table_name),
            coldfront._compact_command(p_entry)
-      FROM coldfront._hidden_columns(p_entry) AS c
-     WHERE c IS NOT NULL AND coldfront._has_other_readers();
+      FROM coldfront._hidden_fields(p_entry)
+     WHERE coldfront._has_other_readers()
+     GROUP BY has_stand_in;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._is_publishing() RETURNS boolean

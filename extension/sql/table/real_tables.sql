@@ -157,6 +157,7 @@ BEGIN
         PERFORM coldfront._rename_cold_column(v_entry, c, gen_random_uuid()::text::name)
            FROM unnest(v_replaced) AS c
           WHERE c IS NOT NULL;
+        PERFORM coldfront._convert_columns(p_table) WHERE NOT p_is_obsolete;
         PERFORM coldfront._ddl(p_table,
             format('CREATE TABLE %s (%s) USING heap', v_shape,
                    (SELECT string_agg(format('%I %s', name, declared) || coalesce(' COLLATE ' || "collation", ''),

@@ -34,6 +34,8 @@ pub enum Change {
     Widened,
     /// A column gets a type that the lake stores differently, even if PostgreSQL keeps its values.
     Converted,
+    /// The statement changes nothing but types, so the keys stay valid unless the rows are rewritten.
+    Retyped,
     /// The lake has the earlier changes already, although their statement is still running.
     Mirrored,
     ColumnAdded(i16),

@@ -2,8 +2,6 @@
 //!
 //! In the first case other engines do not see the column until the compactor has written it to all files.
 
-use std::ops::RangeInclusive;
-
 use arrow_array::{
     Array,
     cast::AsArray,
@@ -14,7 +12,6 @@ use arrow_array::{
 };
 use arrow_schema::DataType;
 use coldfront_core::{
-    epoch::DAY_MICROS,
     frame::Scope,
     sqlstate,
     types::ColumnType,
@@ -41,9 +38,6 @@ use crate::{
 
 /// Every later metadata file of the table repeats the value.
 const VALUE_MAX_BYTES: usize = 4096;
-/// The years 1 to 9999, in days since 1970. Raw SQL gets a default as JSON, which has no form for other years, or for a
-/// float that is not finite.
-const DAYS: RangeInclusive<i64> = -719_162..=2_932_896;
 
 /// A table within these limits is rewritten in about a second.
 const SMALL_ROWS: u64 = 300_000;
@@ -65,7 +59,7 @@ pub(super) fn apply(table: pg_sys::Oid, foreign_table: pg_sys::Oid, mut defaults
         call(table, query, &[default.name.as_str().into(), serialize(default)?.into()])
     };
     let cold = catalog::cold_table(foreign_table);
-    if !defaults.is_empty() && should_defer(table, &cold) {
+    if !defaults.is_empty() && should_defer(table, &cold, false) {
         defaults.retain(|default| defer(default) != Some(true));
     }
     if !defaults.is_empty() {
@@ -75,7 +69,10 @@ pub(super) fn apply(table: pg_sys::Oid, foreign_table: pg_sys::Oid, mut defaults
 
 /// Other engines get a new column at once if that costs little. The other servers of a mesh may run a release that does
 /// not know hidden columns.
-fn should_defer(table: pg_sys::Oid, cold: &ColdTable) -> bool {
+///
+/// With `hides_existing_column`, a small table is rewritten even without other engines, because raw SQL and unforeseen clients
+/// may depend on that column.
+pub(super) fn should_defer(table: pg_sys::Oid, cold: &ColdTable, hides_existing_column: bool) -> bool {
     if is_new(table) || mesh::is_member() {
         return false;
     }
@@ -84,7 +81,7 @@ fn should_defer(table: pg_sys::Oid, cold: &ColdTable) -> bool {
     let is_small = size.rows <= SMALL_ROWS && size.bytes <= SMALL_BYTES && size.files <= SMALL_FILES;
     let has_other_readers =
         || call(table, "SELECT coldfront._has_other_readers() WHERE $1 IS NOT NULL", &[]) == Some(true);
-    size.rows > 0 && (!is_small || gucs::tables::defers_defaults() || !has_other_readers())
+    size.rows > 0 && (!is_small || gucs::tables::defers_defaults() || !(hides_existing_column || has_other_readers()))
 }
 
 /// Returns the stored value in Iceberg's binary single-value serialization, if it is suitable for a table property.
@@ -100,23 +97,20 @@ fn serialize(default: &ColumnDefault) -> Option<Vec<u8>> {
         DataType::Boolean => vec![array.as_boolean().value(0).into()],
         DataType::Int32 => array.as_primitive::<Int32Type>().value(0).to_le_bytes().into(),
         DataType::Int64 => array.as_primitive::<Int64Type>().value(0).to_le_bytes().into(),
-        DataType::Float32 => {
-            Some(array.as_primitive::<Float32Type>().value(0)).filter(|v| v.is_finite())?.to_le_bytes().into()
-        }
-        DataType::Float64 => {
-            Some(array.as_primitive::<Float64Type>().value(0)).filter(|v| v.is_finite())?.to_le_bytes().into()
-        }
+        DataType::Float32 => array.as_primitive::<Float32Type>().value(0).to_le_bytes().into(),
+        DataType::Float64 => array.as_primitive::<Float64Type>().value(0).to_le_bytes().into(),
         DataType::Decimal128(..) => array.as_primitive::<Decimal128Type>().value(0).to_be_bytes().into(),
         DataType::Utf8 => array.as_string::<i32>().value(0).into(),
         DataType::Binary => array.as_binary::<i32>().value(0).into(),
         DataType::Time64(_) => array.as_primitive::<Time64MicrosecondType>().value(0).to_le_bytes().into(),
-        DataType::Date32 => {
-            let days = array.as_primitive::<Date32Type>().value(0);
-            DAYS.contains(&days.into()).then(|| days.to_le_bytes().into())?
-        }
-        DataType::Timestamp(..) => {
-            let micros = array.as_primitive::<TimestampMicrosecondType>().value(0);
-            DAYS.contains(&micros.div_euclid(DAY_MICROS)).then(|| micros.to_le_bytes().into())?
+        DataType::Date32 => array.as_primitive::<Date32Type>().value(0).to_le_bytes().into(),
+        DataType::Timestamp(..) => array.as_primitive::<TimestampMicrosecondType>().value(0).to_le_bytes().into(),
+        // The default of every list is the text of an array.
+        DataType::List(_) => {
+            let print = |element: Option<f32>| element.map_or("NULL".to_owned(), |number| format!("{number:?}"));
+            let elements = array.as_list::<i32>().value(0);
+            let texts: Vec<_> = elements.as_primitive_opt::<Float32Type>()?.iter().map(print).collect();
+            format!("{{{}}}", texts.join(",")).into()
         }
         _ => return None,
     };

@@ -76,11 +76,19 @@ pub(super) fn end_rewrite(table: pg_sys::Oid) {
     xact::see_last_command();
 }
 
+/// Whether the data files can stay as they are after changes of type for which PostgreSQL has kept its rows.
+fn converts_on_reading(table: pg_sys::Oid) -> bool {
+    let Some(cold) = Table::foreign_table_of(table).map(catalog::cold_table) else { return false };
+    let query = "SELECT coldfront._convertible_types($1::pg_catalog.regclass)";
+    call::<Vec<String>>(table, query, &[])
+        .is_some_and(|types| column_defaults::should_defer(table, &cold, types.iter().any(|it| it == "string")))
+}
+
 pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     let (changes, mut is_obsolete) = (table_changes::of(table), is_lake_obsolete(table));
-    let is_rewritten =
-        (is_obsolete || changes.contains(&Change::Converted)) && changes.iter().any(Change::affects_columns);
-    // PostgreSQL keeps its rows for some changes that Iceberg cannot follow, such as from `numeric(12,2)` to `numeric`.
+    let is_rewritten = changes.iter().any(Change::affects_columns)
+        && (is_obsolete || (changes.contains(&Change::Converted) && !converts_on_reading(table)));
+    // PostgreSQL keeps its rows for some changes that the lake cannot follow, such as from `cidr` to `inet`.
     if is_rewritten && !is_obsolete {
         let rewrite = open_files(table, None, &changes)?;
         // SAFETY: the rewrite copies each row into buffers of its own.

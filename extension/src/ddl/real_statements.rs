@@ -225,27 +225,39 @@ fn prepare_type_changes(plan: &mut Plan) {
         locks::relation_xact(table);
         let alter = plan.edit::<pg_sys::AlterTableStmt>();
         // The other commands may fill or validate rows during the same scan.
-        let is_widening = |command: Tree<pg_sys::AlterTableCmd>| match command.subtype() {
+        let effect = |command: Tree<pg_sys::AlterTableCmd>| match command.subtype() {
             At::AT_AlterColumnType => {
-                prepare_type_change(table, command) || {
+                let effect = prepare_type_change(table, command);
+                if effect != Effect::Widens {
                     require_shared_rows(table, pg_sys::InvalidOid);
-                    false
                 }
+                effect
             }
-            kind => {
-                [At::AT_DropColumn, At::AT_ColumnDefault, At::AT_DropNotNull, At::AT_DropConstraint].contains(&kind)
-            }
+            At::AT_DropColumn | At::AT_ColumnDefault | At::AT_DropNotNull | At::AT_DropConstraint => Effect::Widens,
+            _ => Effect::Other,
         };
-        if alter.cmds().iter().map(is_widening).fold(true, |all, one| all & one) {
-            real_parts(table, pg_sys::AccessExclusiveLock)
-                .filter(|part| !has_invalid_index(*part))
-                .for_each(|part| table_changes::note(part, Change::Widened));
-        }
+        let change = match alter.cmds().iter().map(effect).max() {
+            Some(Effect::Widens) => Change::Widened,
+            Some(Effect::Converts) => Change::Retyped,
+            _ => return,
+        };
+        real_parts(table, pg_sys::AccessExclusiveLock)
+            .filter(|part| !has_invalid_index(*part))
+            .for_each(|part| table_changes::note(part, change.clone()));
     }
 }
 
-/// Returns true if the lake can follow the change without new rows, and keys compare as before.
-fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>) -> bool {
+/// What a command of ALTER TABLE means for the cold rows. The last of these that any command has decides for all.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    /// The lake can follow the change without new rows, and keys compare as before.
+    Widens,
+    /// The lake stores the new type differently.
+    Converts,
+    Other,
+}
+
+fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>) -> Effect {
     let (column, name) = (command.column(), command.name().unwrap_or_default());
     let (ty, typmod) = column.type_name().expect("the command names a type").resolve();
     // SAFETY: the definition is valid, and the parser's state is optional.
@@ -253,14 +265,15 @@ fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>)
     let query = "SELECT coldfront._keeps_values($1::pg_catalog.regclass, $2::pg_catalog.name, $3, $4, $5)";
     let number = catalog::attribute_number(table, command.column_name());
     if catalog::is_virtual(table, number) {
-        return false;
+        return Effect::Other;
     }
     let (former, using) = (catalog::column_type(table, number), column.raw_default());
     let is_plain = using.is_none_or(|using| is_plain_conversion(using, &name, (ty, typmod)));
     match call(table, query, &[name.as_str().into(), ty.into(), typmod.into(), collation.into()]) {
         // PostgreSQL reports the missing column.
-        None => return true,
-        Some(true) => return is_plain && !relabel::may_change_equality(former, ty),
+        None => return Effect::Widens,
+        Some(true) if is_plain && !relabel::may_change_equality(former, ty) => return Effect::Widens,
+        Some(true) => return Effect::Other,
         Some(false) => {}
     }
     real_parts(table, pg_sys::AccessExclusiveLock).for_each(|part| table_changes::note(part, Change::Converted));
@@ -281,7 +294,7 @@ fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>)
             (*column.as_ptr()).raw_default = wrapped.cast();
         }
     }
-    false
+    Effect::Converts
 }
 
 /// Whether a USING clause only names the column and perhaps casts it to its new type.

@@ -104,6 +104,8 @@ pub extern "C-unwind" fn settle(position: usize) {
                 require_current_sql();
                 widened.extend(table_changes::of(relation).contains(&Change::Widened).then_some(relation));
                 xact::with_snapshot(|| settle_table(relation));
+                // A rewrite has taken the earlier changes off this list.
+                widened.extend(table_changes::of(relation).contains(&Change::Retyped).then_some(relation));
             }
             b'i' => indexes.push(relation),
             _ => {}

@@ -183,10 +183,7 @@ fn report_metrics(visit: &Visit) {
 /// Whether the compactor is about to fill new columns, which a drain would otherwise do while writers wait for it.
 fn awaits_columns(relation: &str) -> bool {
     const QUERY: &str = "SELECT coldfront._drain_awaits_columns(pg_catalog.to_regclass($1))";
-    let ask = || match embedded::is_used() {
-        true => Ok(None),
-        false => Spi::get_one_with_args(QUERY, &[relation.into()]),
-    };
+    let ask = || Spi::get_one_with_args(QUERY, &[relation.into()]);
     giving_way(|| try_transaction(ask)).is_some_and(|answer| matches!(answer, Ok(Ok(Some(true)))))
 }
 

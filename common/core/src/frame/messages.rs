@@ -387,7 +387,7 @@ pub struct Describe {
     pub scope: Scope,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
     /// A table of format version 1 may have none.
     pub uuid: Option<String>,
@@ -396,6 +396,11 @@ pub struct Description {
     /// The fields of the current schema, in the format of table metadata.
     pub columns: Vec<serde_json::Value>,
     pub properties: HashMap<String, String>,
+    /// The type to which a column can be converted without new files, by the name of the column.
+    pub conversions: HashMap<String, String>,
+    /// The IDs of the hidden fields that other engines see with their former types.
+    pub represented: Vec<i32>,
+    pub updated_ms: i64,
 }
 
 /// Requests the statistics of a table.

@@ -153,6 +153,7 @@ pub fn reveal(table: &TableId, head: &Loaded, except: &BTreeSet<i32>) -> Result<
         },
         TableRequirement::CurrentSchemaIdMatch { current_schema_id: metadata.current_schema_id() },
         TableRequirement::LastAssignedFieldIdMatch { last_assigned_field_id: metadata.last_column_id() },
+        TableRequirement::DefaultSortOrderIdMatch { default_sort_order_id: metadata.default_sort_order_id() },
     ];
     let updates = hidden::hide(metadata, &metadata.full_schema(), except)?;
     Ok(Prepared {

@@ -14,7 +14,7 @@ use iceberg::spec::{DEFAULT_SCHEMA_NAME_MAPPING, NameMapping, PrimitiveLiteral, 
 
 use super::state::Rows;
 use crate::error::{InArrow, InParquet, LakeError, Result};
-use crate::metadata::{FullSchema, NewFile, defaults};
+use crate::metadata::{FullSchema, NewFile, conversions, defaults};
 use crate::parquet::adapt;
 use crate::read::Reader;
 use crate::view::File;
@@ -82,7 +82,8 @@ pub async fn copy(
 
 fn origin(metadata: &TableMetadata, file: &File, stored: &Fields, field: &Field) -> Origin {
     let id = adapt::field_id(field);
-    let by_id = stored.iter().position(|column| adapt::field_id(column) == id);
+    let position = |id| stored.iter().position(|column| adapt::field_id(column) == Some(id));
+    let by_id = id.and_then(|id| position(conversions::stored_id(metadata, id, |id| position(id).is_some())?));
     let by_name = || {
         let mapping = metadata.properties().get(DEFAULT_SCHEMA_NAME_MAPPING);
         let names = match mapping.and_then(|json| serde_json::from_str::<NameMapping>(json).ok()) {

@@ -6,7 +6,7 @@
 
 use iceberg::spec::{DataFile, Datum, Literal, NestedField, PrimitiveLiteral, PrimitiveType, TableMetadata, Type};
 
-use super::FullSchema;
+use super::conversions;
 
 pub const PROPERTY_PREFIX: &str = "coldfront.initial-default.";
 
@@ -31,15 +31,17 @@ pub fn decode(text: &str, kind: &PrimitiveType) -> Option<PrimitiveLiteral> {
     Some(Datum::try_from_bytes(&bytes.collect::<Option<Vec<_>>>()?, kind.clone()).ok()?.literal().clone())
 }
 
-/// Returns the IDs of the current columns that have such a property.
+/// Returns the IDs of the current fields that older files may lack, because they have such a property or
+/// [former fields](conversions).
 pub fn field_ids(metadata: &TableMetadata) -> Vec<i32> {
     counted_ids(metadata).into_iter().map(|(id, _)| id).collect()
 }
 
 /// Pairs each of those IDs with the one under which manifests count the values of the column.
 pub fn counted_ids(metadata: &TableMetadata) -> Vec<(i32, i32)> {
-    let schema = metadata.full_schema();
-    let fields = schema.as_struct().fields().iter().filter(|field| property(metadata, field.id).is_some());
+    let schema = conversions::file_schema(metadata);
+    let has_property = |id| property(metadata, id).or(conversions::property(metadata, id)).is_some();
+    let fields = schema.as_struct().fields().iter().filter(|field| has_property(field.id));
     let counted = |field: &NestedField| match &*field.field_type {
         Type::List(list) => list.element_field.id,
         _ => field.id,

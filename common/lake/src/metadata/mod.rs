@@ -1,6 +1,7 @@
 //! The parts of a table's metadata that readers, writers and catalogs share.
 
 pub mod columns;
+pub mod conversions;
 pub mod defaults;
 pub mod hidden;
 pub mod summary;

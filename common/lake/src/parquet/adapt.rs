@@ -18,7 +18,7 @@ use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use parquet::schema::types::ColumnDescriptor;
 
 use crate::error::{InArrow, InIceberg, LakeError, Result};
-use crate::metadata::{FullSchema, defaults};
+use crate::metadata::{conversions, defaults};
 
 /// Returns the Arrow schema of a table's files, with field IDs. UUIDs are annotated, or they would be written as bytes.
 pub fn arrow_schema(schema: &Schema) -> Result<SchemaRef> {
@@ -85,7 +85,8 @@ pub fn batch(batch: &RecordBatch, target: &SchemaRef, what: &str) -> Result<Reco
     RecordBatch::try_new_with_options(Arc::clone(target), columns, &options).in_arrow(what)
 }
 
-/// Like [`batch`], for the rows of a data file, which have the [default](defaults) of a column that they lack.
+/// Like [`batch`], for the rows of a data file, which may have a column as a [former field](conversions), and otherwise
+/// have its [default](defaults).
 pub fn stored_batch(
     rows: &RecordBatch,
     target: &SchemaRef,
@@ -94,7 +95,11 @@ pub fn stored_batch(
 ) -> Result<RecordBatch> {
     let convert = |field: &FieldRef| {
         let missing = field_id(field).filter(|id| column(rows, *id).is_none());
-        match missing.and_then(|id| defaults::of(metadata, metadata.full_schema().field_by_id(id)?)) {
+        let former = missing.and_then(|id| conversions::stored_id(metadata, id, |id| column(rows, id).is_some()));
+        if let Some((values, from)) = former.and_then(|id| column(rows, id)) {
+            return array(values, &from, field, what);
+        }
+        match missing.and_then(|id| defaults::of(metadata, conversions::file_schema(metadata).field_by_id(id)?)) {
             Some(value) => repeat(&value, field.data_type(), rows.num_rows()).in_arrow(what),
             None => child(field, rows.schema_ref().fields(), rows.columns(), rows.num_rows(), what),
         }
@@ -180,6 +185,10 @@ pub fn array(from: &ArrayRef, from_field: &Field, to: &Field, what: &str) -> Res
         (DataType::Timestamp(unit, _), DataType::Timestamp(to_unit, _)) if unit == to_unit => {
             let relabelled = from.to_data().into_builder().data_type(to.data_type().clone()).build();
             Ok(arrow_array::make_array(relabelled.in_arrow(what)?))
+        }
+        // The source is a former field.
+        (DataType::Decimal32(..) | DataType::Decimal64(..) | DataType::Decimal128(..), DataType::Utf8) => {
+            cast(from, &DataType::Utf8, what)
         }
         (a, b) if is_promotion(a, b) => cast(from, b, what),
         (a, b) => Err(LakeError::Refused(format!(

@@ -15,7 +15,7 @@ use parquet::schema::types::ColumnDescriptor;
 use crate::error::{LakeError, Result};
 use crate::manifest::bounds::{self, Side};
 use crate::manifest::field::{DELETE_FILE_PATH, DELETE_POSITION};
-use crate::metadata::{FullSchema, defaults};
+use crate::metadata::{FullSchema, conversions, defaults};
 use crate::parquet::adapt;
 use crate::parquet::writer::Written;
 
@@ -120,14 +120,17 @@ fn metrics_mode(metadata: &TableMetadata, id: i32) -> String {
         return "full".to_owned();
     }
     let (properties, schema) = (metadata.properties(), metadata.full_schema());
-    let mode =
-        schema.name_by_field_id(id).and_then(|name| properties.get(&format!("write.metadata.metrics.column.{name}")));
+    let mode = schema
+        .name_by_field_id(conversions::represented_id(metadata, id))
+        .and_then(|name| properties.get(&format!("write.metadata.metrics.column.{name}")));
     let mode = mode.or(properties.get("write.metadata.metrics.default")).map(|mode| mode.to_ascii_lowercase());
+    // The counts show that the file has the column, and that a stand-in has all its values.
+    let needs_counts = || {
+        defaults::counted_ids(metadata).iter().any(|(_, counted)| *counted == id)
+            || conversions::represented_id(metadata, id) != id
+    };
     match mode.unwrap_or_default() {
-        // The count shows that the file has the column.
-        mode if mode == "none" && defaults::counted_ids(metadata).iter().any(|(_, counted)| *counted == id) => {
-            "counts".to_owned()
-        }
+        mode if mode == "none" && needs_counts() => "counts".to_owned(),
         mode => mode,
     }
 }

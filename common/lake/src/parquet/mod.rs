@@ -10,4 +10,5 @@ pub mod pages;
 pub mod recode;
 mod row_group;
 pub mod source;
+pub mod stand_ins;
 pub mod writer;

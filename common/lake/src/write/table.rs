@@ -21,8 +21,9 @@ use super::spill::Spill;
 use super::{CONCURRENT_UPLOADS, Partition};
 use crate::error::{InArrow, LakeError, Result};
 use crate::io::ObjectIo;
-use crate::metadata::{FullSchema, NewFile, writable};
+use crate::metadata::{NewFile, conversions, writable};
 use crate::order::{OrderKey, ascending};
+use crate::parquet::stand_ins::StandIns;
 use crate::parquet::writer::{self, FileWriter, Format, ROW_GROUP_BYTES, ROW_GROUP_ROWS};
 use crate::parquet::{adapt, data_file};
 use crate::vectors;
@@ -65,6 +66,7 @@ pub struct TableWriter {
     metadata: Arc<TableMetadata>,
     options: Options,
     schema: SchemaRef,
+    stand_ins: StandIns,
     partitioner: Partitioner,
     order: Vec<SortField>,
     /// Whether `order` holds throughout each file.
@@ -118,9 +120,11 @@ impl TableWriter {
         let sort_order_id =
             metadata.default_sort_order_id().try_into().ok().filter(|_| sorts_files && clusters.is_none());
         order.extend(options.cluster_by.map(ascending).filter(|_| !sorts_files));
+        let schema = conversions::file_schema(&metadata);
         Ok(Self {
-            schema: adapt::arrow_schema(&metadata.full_schema())?,
-            partitioner: Partitioner::new(metadata.default_partition_spec(), &metadata.full_schema())?,
+            schema: adapt::arrow_schema(&schema)?,
+            stand_ins: StandIns::of(&metadata),
+            partitioner: Partitioner::new(metadata.default_partition_spec(), &schema)?,
             io,
             metadata,
             options,
@@ -152,7 +156,7 @@ impl TableWriter {
         {
             return Err(LakeError::Refused(format!("the Iceberg table has no column \"{}\"", field.name())));
         }
-        let batch = adapt::batch(batch, schema, "a batch of new rows")?;
+        let batch = self.stand_ins.fill(adapt::batch(batch, schema, "a batch of new rows")?)?;
         let Some(clusters) = &mut self.clusters else { return self.route(batch).await };
         clusters.add(&self.io, batch).await?;
         if clusters.is_full() { self.empty_clusters().await } else { Ok(()) }

@@ -297,6 +297,11 @@ extern "C" fn cf_file_constant<'a>(file: &'a File, field_id: i32, output: &mut M
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn cf_file_stored_id(file: &File, field_id: i32) -> i32 {
+    file.stored_id(field_id)
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn cf_file_has_deletes(file: &File) -> bool {
     file.skipped_rows().is_some()
 }

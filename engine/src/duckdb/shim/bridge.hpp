@@ -104,6 +104,7 @@ void cf_cursor_free(RustCursor *);
 Text cf_file_url(const RustFile *);
 RustReader *cf_file_reader(const RustFile *);
 bool cf_file_constant(const RustFile *, int32_t field_id, Scalar *);
+int32_t cf_file_stored_id(const RustFile *, int32_t field_id);
 bool cf_file_has_deletes(const RustFile *);
 size_t cf_file_live_rows(const RustFile *, idx_t first, size_t count, sel_t *rows);
 void cf_file_explain(Call *, const RustFile *, Text error);

@@ -7,6 +7,7 @@
 #include "duckdb/planner/expression/bound_reference_expression.hpp"
 #include "duckdb/planner/filter/expression_filter.hpp"
 #include "file_system.hpp"
+#include "former_fields.hpp"
 
 namespace coldfront {
 
@@ -185,7 +186,15 @@ struct TableReader : MultiFileReader {
 				}
 			}
 		}
-		return MultiFileReader::InitializeReader(data, bind_data, columns, wanted, &adjusted, context, state);
+		std::shared_ptr<RustFile> file(ScanFileInfo::Of(data.reader->file)->file);
+		auto converted = UseFormerFields(file.get(), *data.reader, columns, wanted);
+		auto result = MultiFileReader::InitializeReader(data, bind_data, columns, wanted, &adjusted, context, state);
+		if (result == ReaderInitializeType::INITIALIZED) {
+			for (auto [position, stored] : converted) {
+				CorrectConversion(data, position, stored);
+			}
+		}
+		return result;
 	}
 
 	// Gives field IDs to the columns that have none in the file.

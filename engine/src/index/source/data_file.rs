@@ -95,7 +95,8 @@ impl<'a> OpenFile<'a> {
     }
 
     pub fn leaves(&self, field: &Field) -> Range<usize> {
-        self.structure.leaves.get(&field.iceberg.id).cloned().unwrap_or_default()
+        let mut ids = std::iter::once(&field.iceberg.id).chain(&field.former_ids);
+        ids.find_map(|id| self.structure.leaves.get(id)).cloned().unwrap_or_default()
     }
 
     /// Returns the pages of a column with one leaf, if they are known.

@@ -104,7 +104,7 @@ impl Layout {
         let Some((&(ty, order), field)) = self.keys.first().zip(self.fields.first()) else {
             return [Some((Vec::new(), vec![u8::MAX; 2])), None];
         };
-        let column = file.statistics.column(field.iceberg.id).filter(|_| field.is_comparable);
+        let column = field.statistics_id.and_then(|id| file.statistics.column(id));
         let column = column.as_ref();
         let prefix = |bound: &Scalar, is_upper: bool| {
             let (mut value, mut key) = (values::of_scalar(bound, field.kind())?, Vec::new());

@@ -3,7 +3,7 @@
 use coldfront_core::index::Column;
 use coldfront_core::types::ColumnType;
 use coldfront_lake::metadata::defaults;
-use coldfront_lake::metadata::{FullSchema, columns};
+use coldfront_lake::metadata::{FullSchema, columns, conversions};
 use iceberg::spec::{NestedFieldRef, PrimitiveType, TableMetadata, Type};
 
 use crate::duckdb::table_scan::Scalar;
@@ -15,8 +15,10 @@ pub struct Field {
     pub iceberg: NestedFieldRef,
     /// The value in files that lack the column.
     pub default: Option<Scalar>,
-    /// The statistics of all files can be compared with values of the current type.
-    pub is_comparable: bool,
+    /// The fields that have the values in files from before a change of type, newest first.
+    pub former_ids: Vec<i32>,
+    /// The ID of the column's statistics, if those of all files can be compared with values of the current type.
+    pub statistics_id: Option<i32>,
 }
 
 impl Field {
@@ -73,7 +75,8 @@ impl Schema {
         let describe = |(position, field): (usize, &NestedFieldRef)| Field {
             iceberg: field.clone(),
             default: defaults::of(metadata, field).as_ref().and_then(scalar),
-            is_comparable: comparable_field(metadata, position).is_some(),
+            former_ids: conversions::former_ids(metadata, field.id),
+            statistics_id: comparable_field(metadata, position).map(|(id, _)| id),
         };
         let fields: Vec<_> = all.filter(|(_, field)| is_supported(metadata, &field.field_type)).map(describe).collect();
         Self { id: id_of(fields.iter().map(Field::signature).collect::<Vec<_>>().join("\n")), fields }

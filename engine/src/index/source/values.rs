@@ -15,7 +15,7 @@ use coldfront_core::numeric;
 use coldfront_lake::nested::{self, scalar as text};
 use coldfront_lake::parquet::adapt;
 use iceberg::arrow::type_to_arrow_type;
-use iceberg::spec::{PrimitiveType as P, Type};
+use iceberg::spec::{PrimitiveLiteral, PrimitiveType as P, Type};
 use uuid::Uuid;
 
 use super::schema::Field;
@@ -77,11 +77,7 @@ fn value<'a>(array: &'a ArrayRef, field: &Field, row: usize, scratch: &'a mut Ve
         Type::Primitive(P::Fixed(_)) => return array.as_fixed_size_binary().value(row),
         Type::Primitive(P::Boolean) => scratch.push(array.as_boolean().value(row).into()),
         Type::Primitive(P::Uuid) => scratch.extend(uuid_text(fixed(array.as_fixed_size_binary().value(row)))),
-        _ if field.is_float_list() => {
-            for element in array.as_list::<i32>().value(row).as_primitive::<Float32Type>() {
-                push_value(scratch, element.map(f32::to_le_bytes).as_ref().map(|bytes| &bytes[..]));
-            }
-        }
+        _ if field.is_float_list() => push_floats(scratch, array, row),
         kind => {
             let mut text = String::new();
             write_text(&mut text, array, kind, row);
@@ -89,6 +85,12 @@ fn value<'a>(array: &'a ArrayRef, field: &Field, row: usize, scratch: &'a mut Ve
         }
     }
     scratch
+}
+
+fn push_floats(out: &mut Vec<u8>, lists: &ArrayRef, row: usize) {
+    for element in lists.as_list::<i32>().value(row).as_primitive::<Float32Type>() {
+        push_value(out, element.map(f32::to_le_bytes).as_ref().map(|bytes| &bytes[..]));
+    }
 }
 
 pub fn fixed<const N: usize>(bytes: &[u8]) -> [u8; N] {
@@ -150,8 +152,14 @@ pub fn float_list_text(list: &[u8]) -> String {
 
 /// Converts a default, a partition value or a bound, if the type can hold it.
 pub fn of_scalar(value: &Scalar, kind: &Type) -> Option<Vec<u8>> {
-    if let (Type::List(_), Scalar::Bytes(text)) = (kind, value) {
-        return Some(text.to_vec());
+    if let (Type::List(list), Scalar::Bytes(text)) = (kind, value) {
+        if *list.element_field.field_type != Type::Primitive(P::Float) {
+            return Some(text.to_vec());
+        }
+        let literal = PrimitiveLiteral::String(str::from_utf8(text).ok()?.to_owned());
+        let mut bytes = Vec::new();
+        push_floats(&mut bytes, &adapt::repeat(&literal, &type_to_arrow_type(kind).ok()?, 1).ok()?, 0);
+        return Some(bytes);
     }
     Some(match (kind.as_primitive_type()?, value) {
         (P::Boolean, Scalar::Integer(number)) => vec![u8::from(*number != 0)],

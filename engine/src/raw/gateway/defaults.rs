@@ -1,17 +1,17 @@
 //! Shows DuckDB the [defaults](coldfront_lake::metadata::defaults) of added columns as their `initial-default`, which it
-//! applies to older files in any format version. It sees the [hidden] columns too, except for lists, which cannot have
-//! such a default.
+//! applies to older files in any format version. It sees the [hidden] columns too, unless their defaults have no form in
+//! JSON. Like other engines, it sees a [converted](conversions) column only as its stand-in.
 
 use std::sync::Arc;
 
-use chrono::{DateTime, TimeDelta};
+use chrono::{DateTime, Datelike, TimeDelta};
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::{lake_names, sqlstate};
 use coldfront_lake::metadata::defaults::{self, PROPERTY_PREFIX};
-use coldfront_lake::metadata::hidden;
-use iceberg::spec::{PrimitiveLiteral, PrimitiveType, TableMetadata, Type};
-use serde_json::{Value, json};
+use coldfront_lake::metadata::{conversions, hidden};
+use iceberg::spec::{NestedField, PrimitiveLiteral, PrimitiveType, TableMetadata, Type};
+use serde_json::{Number, Value, json};
 
 use crate::error::failure;
 
@@ -22,8 +22,8 @@ pub fn show(properties: &Value, current_schema_id: Option<i64>, schemas: &mut Va
         && let Some(mut fields) = properties[hidden::PROPERTY].as_str().and_then(hidden::parse)
         && let Ok(stored) = serde_json::from_value(current.clone())
     {
-        fields.retain(|field| field.field_type.is_primitive());
-        hidden::merged(&stored, fields).into_iter().for_each(|full| *current = json!(full));
+        fields.retain(|field| is_shown(field, |key| properties[key].as_str()));
+        hidden::merged(&stored, fields, |_| None).into_iter().for_each(|full| *current = json!(full));
     }
     let schemas = schemas.as_array_mut().into_iter().flatten();
     for field in schemas.filter_map(|schema| schema.get_mut("fields")?.as_array_mut()).flatten() {
@@ -36,6 +36,14 @@ pub fn show(properties: &Value, current_schema_id: Option<i64>, schemas: &mut Va
     }
 }
 
+/// Whether DuckDB can read a hidden field in all files.
+fn is_shown<'a>(field: &NestedField, property: impl Fn(&str) -> Option<&'a str>) -> bool {
+    let Some(kind) = field.field_type.as_primitive_type() else { return false };
+    let has_json_form = |stored| defaults::decode(stored, kind).and_then(|value| to_json(value, kind)).is_some();
+    property(&format!("{}{}", conversions::PROPERTY_PREFIX, field.id)).is_none()
+        && property(&format!("{PROPERTY_PREFIX}{}", field.id)).is_none_or(has_json_form)
+}
+
 /// Returns the content of a metadata file for DuckDB.
 pub fn metadata_file(metadata: &TableMetadata) -> serde_json::Result<Vec<u8>> {
     if defaults::field_ids(metadata).is_empty() && hidden::fields(metadata).is_empty() {
@@ -46,20 +54,23 @@ pub fn metadata_file(metadata: &TableMetadata) -> serde_json::Result<Vec<u8>> {
     serde_json::to_vec(&json)
 }
 
-/// Fails if a commit of DuckDB could lose a hidden list, by changing the schema or by copying rows.
+/// Fails if a commit of DuckDB could lose a column that it does not see, by changing the schema or by copying rows.
 pub fn require_all_columns(table: &TableRef, metadata: &TableMetadata, updates: &[&Value]) -> Result<(), Failure> {
-    let is_lossy = |update: &&Value| {
-        update["action"] == "set-current-schema"
-            || update["snapshot"]["summary"]["operation"].as_str().is_some_and(|it| !matches!(it, "append" | "delete"))
+    let sets_schema = updates.iter().any(|update| update["action"] == "set-current-schema");
+    let mut operations = updates.iter().filter_map(|update| update["snapshot"]["summary"]["operation"].as_str());
+    let copies_rows = operations.any(|operation| !matches!(operation, "append" | "delete"));
+    let may_be_lost = |field: &NestedField| {
+        !is_shown(field, |key| metadata.properties().get(key).map(String::as_str))
+            && (sets_schema || (copies_rows && conversions::stand_in(metadata, field.id).is_none()))
     };
-    match hidden::fields(metadata).into_iter().find(|field| !field.field_type.is_primitive()) {
-        Some(field) if updates.iter().any(is_lossy) => {
+    match hidden::fields(metadata).into_iter().find(|field| may_be_lost(field)) {
+        Some(field) => {
             let message =
                 format!("raw SQL cannot change {table} until its data files have the column \"{}\"", field.name);
             let hint = Some("Call coldfront.fill_columns() for the table, and wait for the compactor.".to_owned());
             Err(Failure { hint, ..failure(sqlstate::NOT_IN_PREREQUISITE_STATE, message) })
         }
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 
@@ -89,10 +100,14 @@ pub fn hidden_from_insert(table: &TableRef, metadata: &TableMetadata, sql: &str)
     serde_json::from_value(json).ok().map(Arc::new)
 }
 
-/// Spec, "JSON single-value serialization".
+/// Spec, "JSON single-value serialization". It has no form for a float that is not finite, or for a year that does not have
+/// four digits.
 fn to_json(value: PrimitiveLiteral, kind: &PrimitiveType) -> Option<Value> {
     use PrimitiveLiteral as L;
-    let time = |micros, format| Some(DateTime::from_timestamp_micros(micros)?.format(format).to_string().into());
+    let time = |micros, format| {
+        let time = DateTime::from_timestamp_micros(micros).filter(|time| (1..=9999).contains(&time.year()))?;
+        Some(time.format(format).to_string().into())
+    };
     Some(match (value, kind) {
         (L::Int(days), PrimitiveType::Date) => time(TimeDelta::days(days.into()).num_microseconds()?, "%F")?,
         (L::Long(micros), PrimitiveType::Time) => time(micros, "%T%.6f")?,
@@ -106,8 +121,8 @@ fn to_json(value: PrimitiveLiteral, kind: &PrimitiveType) -> Option<Value> {
         (L::Boolean(value), _) => value.into(),
         (L::Int(value), _) => value.into(),
         (L::Long(value), _) => value.into(),
-        (L::Float(value), _) => f64::from(value.0).into(),
-        (L::Double(value), _) => value.0.into(),
+        (L::Float(value), _) => Number::from_f64(value.0.into())?.into(),
+        (L::Double(value), _) => Number::from_f64(value.0)?.into(),
         (L::String(value), _) => value.into(),
         (L::Binary(value), _) => hex::encode(value).into(),
         (L::UInt128(value), _) => uuid::Uuid::from_u128(value).to_string().into(),

@@ -1,5 +1,6 @@
 //! The `Upkeep` requests that examine a table and its store without changing the table.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::partition::ICEBERG_BUCKET;
 use coldfront_core::{column_names, quote};
 use coldfront_lake::catalog::TableId;
-use coldfront_lake::metadata::FullSchema;
+use coldfront_lake::metadata::{FullSchema, conversions};
 use coldfront_lake::read::Reader;
 use coldfront_lake::store::{ObjectUrl, Stores, object_url};
 use coldfront_lake::verify::{self, CONCURRENT_REQUESTS, Depth, Inventory, Verdict};
@@ -48,6 +49,7 @@ pub fn load(lake: &LakeCatalog, table: &str, location: Option<&str>) -> Result<A
 
 pub fn layout(metadata: &TableMetadata) -> Value {
     let term = |column: i32, transform: Transform| {
+        let column = conversions::represented_id(metadata, column);
         let is_uuid =
             metadata.full_schema().field_by_id(column)?.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid);
         let column = quote::ident(column_names::of_field(metadata.full_schema().name_by_field_id(column)?));
@@ -81,7 +83,8 @@ pub async fn pending_defaults(
         None => pending_defaults::exposed(&reader, &metadata).await?,
     };
     let schema = metadata.full_schema();
-    let fields = ids.into_iter().filter_map(|id| schema.name_by_field_id(id));
+    let fields = ids.into_iter().map(|id| conversions::represented_id(&metadata, id)).collect::<BTreeSet<_>>();
+    let fields = fields.into_iter().filter_map(|id| schema.name_by_field_id(id));
     Ok(fields.map(|field| column_names::of_field(field).to_owned()).collect())
 }
 

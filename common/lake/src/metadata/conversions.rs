@@ -1,0 +1,108 @@
+//! Changes of type that Iceberg has no promotion for, although PostgreSQL keeps the values: between `timestamp` and
+//! `timestamptz`, and from a decimal to the text of a `numeric`.
+//!
+//! The column gets a new, [hidden](super::hidden) field. A table property lists its *former* fields, from which it takes its
+//! values in the files that lack it. Like a [default](super::defaults), that property is never removed.
+//!
+//! While the new field is hidden, a former one may stay in the stored schema as its *stand-in*. Other engines then go on
+//! reading and writing the column with its former type. Every file has the stand-in, and a file that has both fields has
+//! the same values in them, so a program that knows only the stand-in loses nothing.
+
+use std::sync::Arc;
+
+use iceberg::spec::{DataFile, NestedField, NestedFieldRef, PrimitiveType, Schema, SchemaRef, TableMetadata, Type};
+
+use super::{FullSchema, hidden};
+
+/// The property of a field has the IDs of its former fields, newest first and separated by commas.
+pub const PROPERTY_PREFIX: &str = "coldfront.former-fields.";
+
+pub fn property(metadata: &TableMetadata, field_id: i32) -> Option<&String> {
+    metadata.properties().get(&format!("{PROPERTY_PREFIX}{field_id}"))
+}
+
+pub fn former_ids(metadata: &TableMetadata, field_id: i32) -> Vec<i32> {
+    property(metadata, field_id).into_iter().flat_map(|ids| ids.split(',')).filter_map(|id| id.parse().ok()).collect()
+}
+
+/// Returns the ID of the field from which a column is read in a file, or `None` if the file has no such field.
+pub fn stored_id(metadata: &TableMetadata, field_id: i32, is_in_file: impl Fn(i32) -> bool) -> Option<i32> {
+    match is_in_file(field_id) {
+        true => Some(field_id),
+        false => former_ids(metadata, field_id).into_iter().find(|id| is_in_file(*id)),
+    }
+}
+
+/// Returns the type to which a field can be converted without new files.
+pub fn target_type(metadata: &TableMetadata, field: &NestedField) -> Option<PrimitiveType> {
+    // A file keeps its partition spec when it is rewritten, so the source of a spec could never be dropped.
+    let mut partitions = metadata.partition_specs_iter().flat_map(|spec| spec.fields());
+    if field.required || partitions.any(|partition| partition.source_id == field.id) {
+        return None;
+    }
+    let is_sort_key = metadata.default_sort_order().fields.iter().any(|key| key.source_id == field.id);
+    match field.field_type.as_primitive_type()? {
+        PrimitiveType::Timestamp => Some(PrimitiveType::Timestamptz),
+        PrimitiveType::Timestamptz => Some(PrimitiveType::Timestamp),
+        // Text has another order. DuckDB needs a digit before the point to print a decimal as PostgreSQL does.
+        PrimitiveType::Decimal { scale: ..38, .. } if !is_sort_key => Some(PrimitiveType::String),
+        _ => None,
+    }
+}
+
+/// Whether the former fields of a converted field hold the same numbers, so that they can store and bound all its values.
+pub fn is_relabeled(field: &NestedField) -> bool {
+    matches!(*field.field_type, Type::Primitive(PrimitiveType::Timestamp | PrimitiveType::Timestamptz))
+}
+
+/// Returns the field that other engines see in place of a hidden one.
+pub fn stand_in(metadata: &TableMetadata, field_id: i32) -> Option<&NestedFieldRef> {
+    former_ids(metadata, field_id).into_iter().find_map(|id| metadata.current_schema().field_by_id(id))
+}
+
+/// Pairs the hidden fields that have a stand-in with it.
+pub fn stand_ins(metadata: &TableMetadata) -> Vec<(NestedFieldRef, &NestedFieldRef)> {
+    let pair = |field: NestedFieldRef| stand_in(metadata, field.id).map(|stand_in| (field, stand_in));
+    hidden::fields(metadata).into_iter().filter_map(pair).collect()
+}
+
+/// Returns the ID of the field that orders and bounds the values of a column in all current files.
+pub fn ordering_id(metadata: &TableMetadata, field: &NestedField) -> i32 {
+    is_relabeled(field).then(|| stand_in(metadata, field.id)).flatten().map_or(field.id, |stand_in| stand_in.id)
+}
+
+/// Returns the ID of the hidden field that a stand-in represents, or else the given ID.
+pub fn represented_id(metadata: &TableMetadata, id: i32) -> i32 {
+    stand_ins(metadata).iter().find(|(_, stand_in)| stand_in.id == id).map_or(id, |(field, _)| field.id)
+}
+
+/// Appends a stand-in to the fields of a schema. Its column's name is taken, and readers go by the ID.
+pub fn append_stand_in(fields: &mut Vec<NestedFieldRef>, stand_in: &NestedField) {
+    let mut name = format!("coldfront_former_{}", stand_in.id);
+    while fields.iter().any(|field| field.name.eq_ignore_ascii_case(&name)) {
+        name.push('_');
+    }
+    fields.push(Arc::new(NestedField { name, ..stand_in.clone() }));
+}
+
+/// Returns the fields that new data files must have: the table's columns, followed by the stand-ins.
+pub fn file_schema(metadata: &TableMetadata) -> SchemaRef {
+    let (full, stand_ins) = (metadata.full_schema(), stand_ins(metadata));
+    let missing: Vec<_> = stand_ins.iter().filter(|(_, stand_in)| full.field_by_id(stand_in.id).is_none()).collect();
+    if missing.is_empty() {
+        return full;
+    }
+    let mut fields = full.as_struct().fields().to_vec();
+    missing.into_iter().for_each(|(_, stand_in)| append_stand_in(&mut fields, stand_in));
+    let schema = Schema::builder().with_schema_id(full.schema_id()).with_fields(fields).build();
+    Arc::new(schema.expect("a stand-in is a primitive field with a free ID and a free name"))
+}
+
+/// Whether a new data file has all values of a hidden field in its stand-in. The writer stores NULL for one that does not
+/// fit. A file of raw SQL has only the stand-in.
+pub fn is_represented_in(file: &DataFile, field: &NestedField, stand_in: &NestedField) -> bool {
+    let nulls = |field: &NestedField| file.null_value_counts().get(&field.id);
+    is_relabeled(field)
+        || !file.value_counts().contains_key(&field.id)
+        || nulls(field).is_some_and(|count| Some(count) == nulls(stand_in))
+}
