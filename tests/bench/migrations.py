@@ -101,8 +101,7 @@ def measure(bare: Bare, table: str, rows: int, statement: str) -> tuple[float, i
         while not stop.wait(0.02):
             began = time.monotonic()
             db.execute(f"INSERT INTO {table} (id, ts, customer) VALUES (nextval('{table}_ids'), now(), 1)")
-            # The backfill locks the older half of the rows, on a heap too.
-            db.execute(f"UPDATE {table} SET amount = 1 WHERE id = {random.randint(rows * 6 // 10, rows)}")
+            db.execute(f"UPDATE {table} SET amount = 1 WHERE id = {random.randint(1, rows)}")
             waits.append(time.monotonic() - began)
 
     def watch() -> None:

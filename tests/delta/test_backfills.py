@@ -281,6 +281,7 @@ def test_a_backfill_does_not_stop_references_to_its_rows(bare, db, other, ends_f
 @pytest.mark.parametrize(
     "statement",
     [f"UPDATE @ SET n = n + 10 WHERE id = {LATE_ROW}", f"INSERT INTO @ (id, day) VALUES ({LATE_ROW}, current_date)",
+     f"UPDATE @ SET n = n + 10 WHERE id > {LATE_ROW} AND n = 0", f"SELECT FROM @ WHERE id = {LATE_ROW} LIMIT 1 FOR UPDATE",
      f"INSERT INTO @ (id, day) VALUES ({LATE_ROW}, current_date) ON CONFLICT (id) DO UPDATE SET n = @.n + 10"],
 )  # fmt: skip
 def test_writers_of_the_same_row_or_key_wait(bare, db, other, statement, end):
@@ -295,6 +296,8 @@ def test_writers_of_the_same_row_or_key_wait(bare, db, other, statement, end):
         db.execute(end)
         results.append(running.join().error and running.error.sqlstate)
     assert results[0] == results[1]
+    # Only ON CONFLICT waits with the lock that keeps the files of the backfill from the lake.
+    assert (written(db) < 200) is (end == "ROLLBACK" or "ON CONFLICT" not in statement)
     same(db)
 
 

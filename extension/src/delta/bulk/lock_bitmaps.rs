@@ -59,6 +59,14 @@ pub(super) fn key(delta: pg_sys::Oid, file: &str, position: Option<i64>) -> i64 
     hasher.finish() as i64
 }
 
+/// A bulk write that may lock rows also locks the file with this name.
+pub(super) const ANY_FILE: &str = "";
+
+/// Whether the bulk write of another transaction may have locked rows of a table.
+pub fn has_writer(delta: pg_sys::Oid) -> bool {
+    find_holder(delta, ANY_FILE, None).is_some()
+}
+
 /// Returns the table, which is missing until the extension has been updated from release 0.2.0.
 pub(super) fn lock_table() -> Option<pg_sys::Oid> {
     Some(own_relations::oid("coldfront", "bulk_lock")).filter(|oid| *oid != 0).map(Into::into)
@@ -91,6 +99,11 @@ fn locks_row(tuple: Tuple<'_>, position: i64) -> bool {
 pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<Holder> {
     // Either a bulk write notices this increment, or it has set its bit before the search below.
     requests(delta).fetch_add(1, SeqCst);
+    find_holder(delta, file, Some(position))
+}
+
+/// Without a position, this finds only a lock on the whole file.
+fn find_holder(delta: pg_sys::Oid, file: &str, position: Option<i64>) -> Option<Holder> {
     let (table, index) = (lock_table()?, own_relations::oid("coldfront", "bulk_lock_key").into());
     let table = OpenRel::briefly(table, pg_sys::AccessShareLock);
     let holders_of = |part| {
@@ -99,7 +112,9 @@ pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<Holder> {
                 KeyScan::begin(table.get(), Some(index), Some(dirty), &[Key::bigint(1, key(delta, file, part))]);
             let mut found = Vec::new();
             while let Some(tuple) = scan.next() {
-                if locks_row(tuple, position) && dirty.xmin() != pg_sys::InvalidTransactionId {
+                if position.is_none_or(|position| locks_row(tuple, position))
+                    && dirty.xmin() != pg_sys::InvalidTransactionId
+                {
                     let keeps_key = tuple.bytes(BITMAP_ATTRIBUTE).and_then(<[u8]>::first) == Some(&1);
                     found.push(Holder { xid: dirty.xmin(), keeps_key });
                 }
@@ -108,5 +123,5 @@ pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<Holder> {
         })
     };
     // A transaction can have locked the row in two statements, and the stronger lock counts.
-    [None, Some(position)].into_iter().flat_map(holders_of).min_by_key(|holder| holder.keeps_key)
+    std::iter::once(None).chain(position.map(Some)).flat_map(holders_of).min_by_key(|holder| holder.keeps_key)
 }

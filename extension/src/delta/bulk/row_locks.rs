@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst};
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
-use super::lock_bitmaps::{BITMAP_ROWS, bit, empty_bitmap, key, lock_table, requests};
+use super::lock_bitmaps::{ANY_FILE, BITMAP_ROWS, bit, empty_bitmap, key, lock_table, requests};
 use crate::{
     delta::{file_lock::FileLock, search},
     engine::{row_set::RowSet, rowid},
@@ -45,7 +45,9 @@ impl RowLocks {
         // The lock keeps the bitmaps in place until the transaction ends.
         locks::relation_to_write(relation);
         let table = table.to_string();
-        Some(Self { relation, delta, table, keeps_keys, bitmaps: BTreeMap::new(), alone: None, misses: 0 })
+        let locks = Self { relation, delta, table, keeps_keys, bitmaps: BTreeMap::new(), alone: None, misses: 0 };
+        locks.insert(key(delta, ANY_FILE, None), &[]);
+        Some(locks)
     }
 
     /// Locks a row, waiting for other writers. Returns false if a delta row refers to it.

@@ -408,7 +408,16 @@ unsafe extern "C-unwind" fn plan(
         },
     });
     let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);
+    let is_waiting_lock = |mark: Tree<pg_sys::PlanRowMark>| {
+        mark.strength() > pg_sys::LockClauseStrength::LCS_FORKEYSHARE
+            && mark.wait_policy() == pg_sys::LockWaitPolicy::LockWaitBlock
+            && (lookup.is_some() || root.tuple_fraction() == 0.0)
+    };
     let plan = custom_scan::Plan {
+        awaits_all_writers: is_for_write
+            && is_whole_statement
+            && has_all_conditions
+            && mark.is_none_or(is_waiting_lock),
         attributes: (1..=rel.max_attr())
             .filter(|number| is_fetched_again || uses_version || is_used(0) || is_read(*number))
             .collect(),

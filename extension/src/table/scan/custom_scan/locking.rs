@@ -16,14 +16,18 @@ use super::{
     cold_rows::{ColdRows, Gate},
     heap_rows::HeapRows,
     plan::Plan,
+    requests,
     table_scan::TableScan,
 };
 use crate::{
-    delta::bulk::View,
+    delta::bulk::{View, lock_bitmaps},
+    engine::rowid,
     error::Result,
     pg::{
         executor::Expression,
-        expressions, subxact,
+        expressions,
+        memory::in_temporary_context,
+        subxact,
         tree::{Kind, Step, Tree, Walk},
         xact,
     },
@@ -42,7 +46,7 @@ pub fn at_start(
     cold: &mut ColdRows,
 ) -> Result<()> {
     if !lake.is_tier() || lake.holds_rows() {
-        return lake.lock_rows();
+        return await_bulk_write((node, plan), lake, &cold.conditions).and_then(|()| lake.lock_rows());
     }
     lake.lock_hot_tids();
     cold.lacks_lock = true;
@@ -67,7 +71,29 @@ pub fn at_start(
     }
     cold.is_excluded = !may_fail(node, &known) && meets_only_hot_rows((node, plan), lake, &known, (heap, cold));
     cold.lacks_lock = cold.is_excluded;
-    if cold.lacks_lock { Ok(()) } else { lake.lock_rows() }
+    if cold.lacks_lock {
+        return Ok(());
+    }
+    await_bulk_write((node, plan), lake, &cold.conditions).and_then(|()| lake.lock_rows())
+}
+
+/// Waits for a bulk write that has locked one of the statement's rows, before the statement takes the lock that excludes
+/// drains. If it waited with that lock, the write could not reach the lake, and would move all its rows to the delta.
+fn await_bulk_write((node, plan): (TableScan, &Plan), lake: &Rc<Lake>, conditions: &[Tree<'static>]) -> Result<()> {
+    let can_restart = !lake.holds_rows() && !xact::uses_transaction_snapshot() && !node.estate().is_rechecking();
+    // SAFETY: the answer is a boolean.
+    let has_writer = || unsafe { in_temporary_context(|| lock_bitmaps::has_writer(lake.delta)) };
+    if !(plan.awaits_all_writers && can_restart && !lake.is_on_path_lake && has_writer()) || may_fail(node, conditions)
+    {
+        return Ok(());
+    }
+    let rows = requests::matching_rows((node, plan), (lake, node.snapshot()), conditions, PREVIEW_ROWS)?;
+    let holder_of = |id| rowid::resolve(id, |file, position| lock_bitmaps::holder(lake.delta, file, position));
+    // SAFETY: the result has only numbers.
+    if let Some(holder) = unsafe { in_temporary_context(|| rows.into_iter().find_map(holder_of)) } {
+        xact::wait_for(holder.xid);
+    }
+    Ok(())
 }
 
 /// Whether the value of an operand raises an error, which must wait until the scan runs.

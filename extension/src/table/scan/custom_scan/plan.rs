@@ -21,6 +21,8 @@ pub struct Plan {
     pub attributes: Vec<i16>,
     /// The statement may change or lock the rows.
     pub is_for_write: bool,
+    /// It will change or lock each row that satisfies the engine's conditions, and wait for any writer of that row.
+    pub awaits_all_writers: bool,
     /// The executor may fetch the rows by TID.
     pub is_fetched_again: bool,
     pub has_only_hot_rows: bool,
