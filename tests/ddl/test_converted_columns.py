@@ -152,7 +152,7 @@ def test_only_a_small_table_is_rewritten_at_once(lakes, lake, rows, kept):
             before = t.files()
             t.run(f"ALTER TABLE @ ALTER {column} TYPE {kind}")
             assert (t.files() == before) == (column in kept)
-        t.agree(QUERIES[1])
+        t.agree(*QUERIES[1:5], "SELECT ts FROM @ ORDER BY ts DESC LIMIT 3", "SELECT sum(id) FROM @ WHERE n BETWEEN 9 AND 99.5")
 
 
 @pytest.mark.parametrize("first", ["SET TimeZone = 'Asia/Tokyo'", "ALTER TABLE @ SET (partition_by = 'day(ts)')"])

@@ -9,6 +9,7 @@ import duckdb
 import first_pass
 import pytest
 from bare import Bare
+from compact import Compactor
 from conftest import SCRATCH
 from examples import blocks
 from exchange import both_catalogs
@@ -319,3 +320,18 @@ def test_the_examples_of_the_guide(site, endpoint):
     variables = {}
     exec(example("RestCatalog"), variables)
     assert [tuple(row.values()) for row in variables["orders"].to_pylist()] == expected
+
+
+def test_a_converted_column_has_its_former_type_until_the_files_have_the_new_one(site, endpoint, db, schema):
+    db.execute("SET TimeZone = 'UTC'; SET coldfront.defer_defaults = on; CREATE TABLE t (ts timestamp, n numeric(9,2)) USING iceberg")
+    write(db, "INSERT INTO t VALUES ('2020-01-02 03:00', 1.5)")
+    # The login makes the client known as a reader.
+    catalog = endpoint.pyiceberg()
+    db.execute("ALTER TABLE t ALTER ts TYPE timestamptz, ALTER n TYPE numeric")
+    write(db, "INSERT INTO t VALUES ('2020-01-03 04:00+01', 2.25)")
+    for types in ["timestamp", "decimal(9, 2)"], ["timestamptz", "string"]:
+        assert [str(field.field_type) for field in catalog.load_table((schema, "t")).schema().fields] == types
+        with endpoint.duckdb() as reader:
+            rows = reader.execute(f"SELECT epoch(ts), CAST(n AS VARCHAR) FROM app.{schema}.t ORDER BY 1").fetchall()
+        assert rows == db.execute("SELECT extract(epoch FROM ts)::float8, n::text FROM t ORDER BY 1").fetchall()
+        Compactor(site, site.dir).compact(f"{schema}.t")
