@@ -16,11 +16,11 @@
 //! | `rest`, `deletes`, `vectors` | the REST client; delete files; vector indexes |
 //! | `view`, `history` | the live files of a snapshot; history files |
 //! | `parquet`, `read` | single Parquet files; reading manifests |
-//! | `io`, `manifest`, `nested` | object I/O; the Avro codec; lists and structs |
+//! | `io`, `manifest`, `nested`, `partition_schema` | object I/O; the Avro codec; lists and structs; partition types |
 //! | `metadata` | table metadata |
 //! | `store` | object stores |
 //! | `error` | errors |
-//! | `net`, `order`, `partition_schema`, `percent` | HTTP and credentials; sort keys; partition types; URL encoding |
+//! | `net`, `order`, `percent` | HTTP and credentials; sort keys; URL encoding |
 
 pub mod catalog;
 pub mod commit;

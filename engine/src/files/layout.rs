@@ -84,7 +84,7 @@ fn title(sample: &[&[u8]], delimiter: u8, dialect: Dialect) -> Option<Title> {
         let (header, mut below) = (&rows[*at], rows[at + 1..].iter().filter(|row| filled(row) > 0));
         let is_sparse = |row: &Vec<Option<String>>| {
             // The header of a data frame has no name for its first column.
-            filled(row) == 0 || row[0].is_some() && (filled(row) * 2 <= filled(header) || row.len() + 1 < header.len())
+            filled(row) == 0 || row[0].is_some() && (filled(row) * 2 <= filled(header) || row.len() < header.len())
         };
         filled(header) > 1
             && header.iter().flatten().all(|name| is_plain_text(name))
@@ -134,6 +134,7 @@ mod tests {
         for (text, expected) in [
             ("Sales\nid,name\n1,a", (',', 1, false, 1)),
             ("Sales, 2024\n\nfirst;last\na;b", (';', 2, false, 1)),
+            ("Sales, by month\nmonth,shop,amount\n1,a,2.50", (',', 1, false, 1)),
             ("Sales,,\n,,\nid,name,city\n1,a,b", (',', 2, false, 1)),
             ("\n\nid|name\n1|a", ('|', 0, false, 0)),
             ("name,\nalice,bob\ncarol,dan", (',', 0, false, 1)),

@@ -67,7 +67,7 @@ use crate::{
     error::{Error, Result},
     pg::{
         catalog,
-        handles::{OpenRel, Slot},
+        handles::{OpenRel, Slot, Snapshot},
     },
 };
 use lookup::SCHEMA;
@@ -126,6 +126,11 @@ pub fn refuse_direct_write(foreign_table: pg_sys::Oid, table: &TableRef, relatio
         let message = format!("coldfront: cannot change or lock rows of {relation} through its foreign table");
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use the table itself.").raise();
     }
+}
+
+/// Whether a scan has to skip a row of a heap part that its snapshot sees. It lets errors pass.
+pub fn hides_row(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
+    stand_ins::hide(row, snapshot) || bulk::hides(row, snapshot)
 }
 
 /// Whether a drain in this transaction would find anything.

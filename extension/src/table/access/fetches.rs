@@ -12,7 +12,7 @@ use super::{
     old_rows, overtaken, statement,
 };
 use crate::{
-    delta::{bulk, stand_ins, stubs::Stubs},
+    delta::{self, stand_ins, stubs::Stubs},
     error::OrRaise,
     pg::{
         compat,
@@ -20,11 +20,6 @@ use crate::{
     },
     table::{lake::Lake, originals::heap, tid},
 };
-
-/// Whether a scan has to skip a row of the heap part that its snapshot sees. It lets errors pass.
-pub(super) fn is_hidden(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
-    stand_ins::hide(row, snapshot) || bulk::hides(row, snapshot)
-}
 
 pub unsafe extern "C-unwind" fn fetch(
     table: Relation,
@@ -90,13 +85,13 @@ pub unsafe extern "C-unwind" fn satisfies(
     }
 }
 
-/// Makes bitmap scans skip the rows that are [hidden](is_hidden).
+/// Makes bitmap scans skip the rows that are [hidden](delta::hides_row).
 pub struct BitmapRows;
 
 impl compat::BitmapFilter for BitmapRows {
     unsafe fn skips(scan: pg_sys::TableScanDesc, row: *mut TupleTableSlot) -> bool {
         // SAFETY: the scan has found the row with its snapshot.
-        unsafe { is_hidden(Slot::new(row), Snapshot::new((*scan).rs_snapshot)) }
+        unsafe { delta::hides_row(Slot::new(row), Snapshot::new((*scan).rs_snapshot)) }
     }
 }
 

@@ -15,7 +15,7 @@ use pgrx::{
 use super::{cold_row::is_visible, fetches, row_search::RowSearch};
 use crate::{
     catalog::real_tables,
-    delta::{bulk, shmem},
+    delta::{self, bulk, shmem},
     error::OrRaise,
     pg::{
         handles::{OpenRel, Rel, Slot, Snapshot},
@@ -151,7 +151,7 @@ pub unsafe extern "C-unwind" fn fetch(
             if is_found && predicate::is_tracked(seen) {
                 serializable::read(table, Some(row), seen);
             }
-            return is_found && !fetches::is_hidden(row, seen);
+            return is_found && !delta::hides_row(row, seen);
         }
         *has_more = false;
         is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);

@@ -11,10 +11,13 @@ use std::{cell::RefCell, collections::HashMap, ptr::null_mut};
 use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{fetches, row_search::RowSearch};
+use super::row_search::RowSearch;
 use crate::{
     catalog::table_changes::{self, Change},
-    delta::bulk::{self, View},
+    delta::{
+        self,
+        bulk::{self, View},
+    },
     engine::rewrite,
     error::{Error, OrRaise},
     fdw::Nested,
@@ -246,7 +249,7 @@ unsafe fn next_in_heap(scan: pg_sys::TableScanDesc, direction: pg_sys::ScanDirec
     // SAFETY: heap has started the scan.
     unsafe {
         while pg_sys::heap_getnextslot(scan, direction, slot.as_ptr()) {
-            if !fetches::is_hidden(slot, Snapshot::new((*scan).rs_snapshot)) {
+            if !delta::hides_row(slot, Snapshot::new((*scan).rs_snapshot)) {
                 return true;
             }
         }

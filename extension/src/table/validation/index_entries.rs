@@ -146,7 +146,7 @@ impl Method {
 }
 
 /// The state of one index, which lives as long as an executor's state.
-pub(in crate::table) struct Entries {
+pub struct Entries {
     estate: *mut pg_sys::EState,
     info: Tree<'static, pg_sys::IndexInfo>,
     predicate: *mut pg_sys::ExprState,
@@ -205,7 +205,7 @@ impl Entries {
 }
 
 /// Returns the attributes on which the entries of an index depend. Zero is the whole row.
-pub(in crate::table) fn attributes(index: Rel<'_>, info: Tree<pg_sys::IndexInfo>) -> Vec<i16> {
+pub fn attributes(index: Rel<'_>, info: Tree<pg_sys::IndexInfo>) -> Vec<i16> {
     let computed = [info.expressions(), info.predicate()].into_iter().flat_map(|list| list.own_nodes::<pg_sys::Var>());
     let stored = index.index_attributes().iter().copied().filter(|number| *number != 0);
     stored.chain(computed.map(|column| column.varattno())).collect()
