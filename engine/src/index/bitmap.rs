@@ -69,7 +69,8 @@ impl Bitmaps<'_> {
     }
 
     /// Returns the rows of the covered files that are in any of the ranges and, if it is given, in `within`. Deleted rows
-    /// are included. The result is `None` if that takes more than `rows_max` rows or entries.
+    /// are included, and so are abridged rows that could be in a range. The result is `None` if that takes more than
+    /// `rows_max` rows or entries.
     pub fn list(&self, ranges: &[Range], within: Option<&Positions>, rows_max: u64) -> Result<Option<Positions>> {
         let (mut all, mut count) = (Positions::default(), 0);
         for run in &self.view.runs {

@@ -18,7 +18,7 @@ use super::base::{self, Error, Id, MINUTE_MS, Result, lock, now_ms};
 use super::files::block::KEY_MAX_BYTES;
 use super::files::disk::Destination;
 use super::files::run::Member;
-use super::files::sort::Sorter;
+use super::files::sort::{Form, Sorter};
 use super::jobs::Lane;
 use super::merge;
 use super::registry::{Obstacle, View};
@@ -177,7 +177,9 @@ impl Target {
             Sorter::new(Destination { disk: &self.store.disk, prefix: &prefix, reserve: &reserve }, is_canceled);
         fill(&mut sorter, &files, &mut members)?;
         if members.iter().any(|member| !member.is_void) {
-            let run = sorter.finish(members, self.layout.definition.is_unique)?;
+            let has_filters = self.layout.definition.is_unique;
+            let form = Form { has_filters, may_abridge: self.index.may_abridge(&members) };
+            let run = sorter.finish(members, form, &[])?;
             let mut contents = lock(&self.index.contents);
             if contents.definition.is_some() && self.table.erasures.load(Relaxed) == erasures {
                 contents.add(run);

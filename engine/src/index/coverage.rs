@@ -150,7 +150,7 @@ impl Target {
     fn describe_filters(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<Coverage> {
         let view = self.view(state, is_canceled)?;
         let segments = view.runs.iter().chain(&view.filters).flat_map(|run| &run.segments);
-        let filters = segments.filter(|segment| segment.outline.rows > 0).map(Segment::filter).collect::<Option<_>>();
+        let filters = segments.map(Segment::filters).collect::<Option<Vec<_>>>().map(|all| all.concat());
         let are_complete = self.layout.definition.is_unique && view.unfiltered.is_empty();
         Ok(Coverage { filters: filters.filter(|_| are_complete), ..Coverage::default() })
     }

@@ -1,7 +1,7 @@
 //! Builds bare filters for the files that a unique index has no room for.
 //!
-//! Without a filter for every file, each new random key would have to be looked for with a scan. A bare filter takes about a
-//! ninth of the space of a run, so it displaces runs, and is evicted after them.
+//! Without a filter for every file, each new random key would have to be looked for with a scan. A bare filter takes only a
+//! part of the space of a run, so it displaces runs, and is evicted after them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

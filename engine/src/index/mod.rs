@@ -6,13 +6,15 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `seek`, `coverage`, `verify`, `upkeep`, `erase` | the requests, and work that follows commits or the clock |
+//! | `abridged` | the whole keys of the abridged rows that a lookup meets |
 //! | `fetch`, `bitmap`, `build` | the values of rows; their positions alone; new runs |
-//! | `copies`, `filters`, `merge` | writing row copies and bare filters; merging runs |
+//! | `copies`, `filters`, `merge`, `reread` | writing row copies and bare filters; merging runs, also abridged ones |
 //! | `target` | an index in one state of its table |
 //! | `store`, `registry`, `jobs` | the disk limit; the runs and copies of each table; background threads |
 //! | `source` | the files, rows and keys of a table |
 //! | `files` | the format of local files |
 
+mod abridged;
 mod base;
 mod bitmap;
 mod build;
@@ -25,6 +27,7 @@ mod filters;
 mod jobs;
 mod merge;
 mod registry;
+mod reread;
 mod seek;
 mod source;
 mod store;

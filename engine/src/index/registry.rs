@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use coldfront_core::frame::Failure;
-use coldfront_core::index::Definition;
+use coldfront_core::index::{Definition, Keys};
 use metrics::counter;
 
 use super::base::{Id, lock, now_ms};
-use super::files::run::Run;
+use super::files::postings::POSITION_MAX;
+use super::files::run::{Member, Run};
 use super::source::files::{Bounds, Ids};
 use super::source::state::{State, Version};
 use crate::metrics as names;
@@ -18,6 +19,11 @@ use crate::request::IsCanceled;
 
 /// This many states of a table stay in memory.
 pub const STATES_MAX: usize = 8;
+
+/// A run is abridged if it has this many rows, and at least one in so many of its index. Smaller ones would save little, and
+/// are merged so often that their keys had better not be read from the lake each time.
+const ABRIDGED_ROWS_MIN: u64 = if cfg!(test) { 2000 } else { 128 << 10 };
+const ABRIDGED_SHARE_DIVISOR: u64 = 16;
 
 /// Supplies [`Contents::version`]. The numbers never repeat, not even after an index has been cleared.
 static VERSIONS: AtomicU64 = AtomicU64::new(1);
@@ -32,6 +38,14 @@ pub struct View {
     /// The bare filters of those files, and the numbers of the files that have none.
     pub filters: Vec<Arc<Run>>,
     pub unfiltered: Vec<usize>,
+}
+
+impl View {
+    /// Whether most rows have to be read from their data files even if only their keys are wanted.
+    pub fn is_abridged(&self) -> bool {
+        let sum = |of_run: fn(&Run) -> u64| self.runs.iter().map(|run| of_run(run)).sum::<u64>();
+        2 * sum(Run::abridged_rows) > sum(Run::rows)
+    }
 }
 
 /// Keeps files from being indexed for a while, so that a build that fails is not repeated in a loop.
@@ -60,6 +74,8 @@ pub struct Contents {
     /// No background work starts before this time.
     pub retry_ms: u64,
     pub filter_retry_ms: u64,
+    /// No abridged run is merged before this time.
+    pub reread_retry_ms: u64,
     /// Such an index evicts none that is in use, or the two would take turns forever.
     pub was_evicted: bool,
     pub evictions: u64,
@@ -131,6 +147,17 @@ impl Index {
 
     pub fn is_wanted(&self) -> bool {
         lock(&self.contents).definition.is_some()
+    }
+
+    /// Whether a new run may abridge its keys. The engine cannot restore computed keys, and whoever includes columns wants
+    /// answers from the index alone.
+    pub fn may_abridge(&self, members: &[Member]) -> bool {
+        let contents = lock(&self.contents);
+        let has_plain_keys = |index: &Definition| matches!(index.keys, Keys::Stored(_)) && index.included.is_empty();
+        let least_rows = contents.runs.iter().map(|run| run.rows()).sum::<u64>() / ABRIDGED_SHARE_DIVISOR;
+        let rows = members.iter().fold(0u64, |sum, member| sum.saturating_add(member.rows));
+        contents.definition.as_ref().is_some_and(has_plain_keys)
+            && (least_rows.max(ABRIDGED_ROWS_MIN)..POSITION_MAX).contains(&rows)
     }
 
     pub fn remove(&self, is_removed: impl Fn(&Arc<Run>) -> bool) -> u64 {

@@ -1,4 +1,7 @@
 //! Answers a `Seek`. Rows are ordered by key, by the ID of their data file and by position, none of which depends on runs.
+//!
+//! An abridged row takes part in a search with the earliest key that it could have. If the search meets such rows, they are
+//! read, and it is repeated with their whole keys. A reply has only what a search found before it met the first one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +12,12 @@ use coldfront_core::index::seek::{self, CacheReport, Part, Range, Reply, Seek, T
 use coldfront_core::index::{Column, Definition};
 use metrics::counter;
 
+use super::abridged::{KeyReader, ReadRows};
 use super::base::{self, Error, Id, Result, now_ms};
 use super::bitmap::Bitmaps;
 use super::build::{self, SMALL_ROWS};
 use super::fetch::{Hit, Hits, Projection};
-use super::files::cursor::{Cursor, Input, Merged};
+use super::files::cursor::{Cursor, Input, Merged, Recall};
 use super::files::run::CHECK_ROWS;
 use super::registry::View;
 use super::source::files::{Bounds, LiveFile};
@@ -28,11 +32,16 @@ const ATTEMPTS: usize = 16;
 const IMMEDIATE_STEPS: u64 = 8 * CHECK_ROWS;
 /// A longer list of files would cost a scan more than it saves.
 const LISTED_FILES_MAX: usize = 1000;
+/// A search ends when it has met this many abridged rows.
+const UNREAD_ROWS_MAX: usize = 8192;
+
+/// A file is named by its ID, which gives the order, and by its number in the state.
+type File = (Id, usize);
 
 /// An index and the columns to return, resolved once for many requests.
 pub struct Lookup {
     /// This is `None` if the index cannot serve these columns.
-    plan: Option<(Target, Projection)>,
+    plan: Option<(Target, Projection, KeyReader)>,
     pub snapshot: Option<i64>,
     pub sequence: i64,
 }
@@ -41,13 +50,16 @@ impl Lookup {
     /// `sequence` is only passed on to the replies.
     pub fn new(owner: Owner<'_>, version: &Version, sequence: i64, index: &Definition, columns: &[Column]) -> Self {
         let target = Target::new(owner.store, owner.table(&version.metadata), &version.metadata, index);
-        let plan = target.and_then(|target| Projection::new(&target, columns).map(|columns| (target, columns)));
+        let plan = target.and_then(|target| {
+            let (projection, keys) = (Projection::new(&target, columns)?, KeyReader::new(&target, columns)?);
+            Ok((target, projection, keys))
+        });
         Self { plan: plan.ok(), snapshot: version.snapshot_id(), sequence }
     }
 
     /// Returns `None` if the lookup has to be [declined](Self::decline).
     pub fn state(&self, version: &Version, is_canceled: IsCanceled<'_>) -> Result<Option<Arc<State>>, Failure> {
-        self.plan.as_ref().map(|(target, _)| target.table.state(version, is_canceled)).transpose()
+        self.plan.as_ref().map(|(target, ..)| target.table.state(version, is_canceled)).transpose()
     }
 
     fn head(&self) -> Reply {
@@ -66,21 +78,21 @@ impl Lookup {
 
     /// Answers a request if that takes only a little work on local files.
     pub fn seek_now(&self, state: &State, seek: &Seek) -> Option<Vec<u8>> {
-        let (target, columns) = self.plan.as_ref()?;
+        let (target, columns, keys) = self.plan.as_ref()?;
         let view = target.cached_view(state)?;
         let is_short = (seek.ranges.len() * view.uncovered.len().max(1)) as u64 <= IMMEDIATE_STEPS;
         if !is_short || !needed_files(state, &view, seek).is_empty() {
             return None;
         }
-        Search { target, columns, state, view: &view, seek, is_canceled: None }.run(self.head()).ok()
+        Search { target, columns, keys, state, view: &view, seek, is_canceled: None }.run(self.head()).ok()
     }
 
     pub fn seek(&self, state: &Arc<State>, seek: &Seek, is_canceled: IsCanceled<'_>) -> Result<Vec<u8>, Failure> {
-        let Some((target, columns)) = &self.plan else { return Ok(self.decline(state.files.len())) };
+        let Some((target, columns, keys)) = &self.plan else { return Ok(self.decline(state.files.len())) };
         target.note_use();
         let attempt = || {
             let view = cover(target, state, seek, is_canceled)?;
-            let search = Search { target, columns, state, view: &view, seek, is_canceled: Some(is_canceled) };
+            let search = Search { target, columns, keys, state, view: &view, seek, is_canceled: Some(is_canceled) };
             match &needed_files(state, &view, seek)[..] {
                 [] => search.run(self.head()),
                 // The backend can use the positions in the other files, and scan only these.
@@ -125,6 +137,7 @@ fn cover(target: &Target, state: &Arc<State>, seek: &Seek, is_canceled: IsCancel
 struct Search<'a> {
     target: &'a Target,
     columns: &'a Projection,
+    keys: &'a KeyReader,
     state: &'a State,
     view: &'a View,
     seek: &'a Seek,
@@ -139,6 +152,8 @@ struct Found {
     parts: Vec<(usize, bool)>,
     /// The files whose deletes are not loaded. Their rows were counted as live, so the search has to be repeated.
     unknown: BTreeSet<usize>,
+    /// The abridged rows whose keys have yet to be read. Their hits have no values, and those that follow may be wrong.
+    unread: Vec<(usize, u64)>,
     steps: u64,
 }
 
@@ -149,6 +164,7 @@ impl<'a> Search<'a> {
         self.target.index.used_ms.store(now_ms, Relaxed);
         let &Self { state, view, is_canceled, seek: Seek { ranges, rows_max, task, .. }, .. } = self;
         let bitmaps = Bitmaps { state, view, is_canceled, entries: 0.into() };
+        head.is_abridged = view.is_abridged();
         match task {
             Task::Fetch => return self.fetch(head),
             Task::Count => head.counts = ranges.iter().map(|range| bitmaps.count(range)).collect::<Result<_>>()?,
@@ -159,15 +175,27 @@ impl<'a> Search<'a> {
     }
 
     fn fetch(&self, mut head: Reply) -> Result<Vec<u8>> {
-        let mut found = self.find()?;
-        while !found.unknown.is_empty() {
-            self.state.load_deletes(found.unknown.into_iter(), self.may_wait()?)?;
-            found = self.find()?;
+        let requests = || self.state.io.counters.requests.load(Relaxed);
+        let (mut read, mut requests_before) = (ReadRows::default(), requests());
+        let mut found = self.find(&read)?;
+        loop {
+            let has_enough = read.is_full() && found.hits.rows.first().is_some_and(|hit| !is_unread(hit));
+            if !found.unknown.is_empty() {
+                self.state.load_deletes(found.unknown.into_iter(), self.may_wait()?)?;
+                requests_before = requests();
+            } else if found.unread.is_empty() || has_enough {
+                break;
+            } else {
+                self.keys.read(self.target, self.state, &found.unread, &mut read, self.is_canceled)?;
+            }
+            found = self.find(&read)?;
         }
-        if found.hits.rows.iter().any(|hit| hit.is_from_pages) {
-            let requests = || self.state.io.counters.requests.load(Relaxed);
-            let requests_before = requests();
+        let needs_pages = found.hits.rows.iter().any(|hit| hit.is_from_pages);
+        if needs_pages {
             self.columns.decode(self.target, self.state, &mut found.hits, self.may_wait()?)?;
+        }
+        if needs_pages || read.has_used_pages() {
+            read.mark_pages(&mut found.hits);
             head.cache = Some(CacheReport {
                 copied_percent: self.target.expected_copied_percent(self.state),
                 latency_us: if requests() > requests_before { self.state.io.objects.latency_us() as u32 } else { 0 },
@@ -180,8 +208,8 @@ impl<'a> Search<'a> {
     fn files_to_scan(&self, uncovered: &[&LiveFile]) -> Result<Vec<String>> {
         let (mut matching, mut steps) = (BTreeSet::new(), self.seek.ranges.len() as u64);
         for range in self.seek.ranges.iter().filter(|range| range.low < range.high) {
-            let mut rows = self.open(range)?;
-            while let Some(row) = rows.current().filter(|row| contains(range, row.place().0)) {
+            let mut rows = self.open(range, &|_, _| None)?;
+            while let Some(row) = rows.current().filter(|row| !self.is_past(range, row)) {
                 matching.extend(row.place().1.map(|(_, number)| number));
                 steps += 1;
                 if steps > IMMEDIATE_STEPS {
@@ -210,21 +238,23 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    fn is_full(&self, hits: &Hits) -> bool {
-        hits.rows.len() >= self.seek.rows_max as usize || hits.bytes.len() + hits.rows.len() >= BATCH_TARGET_BYTES
+    fn is_full(&self, Found { hits, unread, .. }: &Found) -> bool {
+        hits.rows.len() >= self.seek.rows_max as usize
+            || hits.bytes.len() + hits.rows.len() >= BATCH_TARGET_BYTES
+            || unread.len() >= UNREAD_ROWS_MAX
     }
 
-    fn find(&self) -> Result<Found> {
+    fn find(&self, read: &ReadRows) -> Result<Found> {
         let mut found = Found::default();
         found.hits.bytes.reserve(256);
         for range in &self.seek.ranges {
             let before = found.hits.rows.len();
             let has_more = match &range.positions {
                 Some((file, positions)) => self.read_positions(range, *file, positions, &mut found)?,
-                None => range.low < range.high && self.read(range, &mut found)?,
+                None => range.low < range.high && self.read(range, read, &mut found)?,
             };
             found.parts.push((found.hits.rows.len() - before, has_more));
-            if self.is_full(&found.hits) {
+            if self.is_full(&found) {
                 break;
             }
         }
@@ -232,15 +262,23 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether the range may have more rows.
-    fn read(&self, range: &Range, found: &mut Found) -> Result<bool> {
+    fn read(&self, range: &Range, read: &ReadRows, found: &mut Found) -> Result<bool> {
         self.count_step(found)?;
-        let (mut rows, end) = (self.open(range)?, found.hits.rows.len() + self.seek.rows_per_range_max as usize);
-        while let Some(row) = rows.current().filter(|row| contains(range, row.place().0)) {
-            if found.hits.rows.len() >= end || self.is_full(&found.hits) {
+        let recall = |(_, file): File, position| read.key((file, position));
+        let end = found.hits.rows.len() + self.seek.rows_per_range_max as usize;
+        let mut rows = self.open(range, &recall)?;
+        while let Some(row) = rows.current().filter(|row| !self.is_past(range, row)) {
+            if found.hits.rows.len() >= end || self.is_full(found) {
                 return Ok(true);
             }
-            if let (_, Some((_, file)), position) = row.place() {
-                self.add_unless_deleted((file, position), Some(&row.cursor), found)?;
+            match row.place() {
+                (_, Some((_, file)), position) if row.cursor.kept_bits().is_none() => {
+                    self.add_unless_deleted((file, position), Some(&row.cursor), found)?
+                }
+                (_, Some((_, file)), position) if !self.is_before(range, row) => {
+                    self.add_abridged((file, position), read, found)
+                }
+                _ => {}
             }
             self.count_step(found)?;
             rows.step()?;
@@ -253,7 +291,7 @@ impl<'a> Search<'a> {
         let file = self.state.number_of(file).ok_or_else(|| Error::Declined("the state lacks a data file".into()))?;
         let last_returned = range.resume.as_deref().and_then(parse_resume).map(|(_, _, position)| position);
         for position in positions.iter().map(|at| u64::from(*at)).filter(|at| Some(*at) > last_returned) {
-            if self.is_full(&found.hits) {
+            if self.is_full(found) {
                 return Ok(true);
             }
             self.add_unless_deleted((file, position), None, found)?;
@@ -274,8 +312,35 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// A file is named by its ID, which gives the order, and by its number in the state.
-    fn open(&self, range: &Range) -> Result<Merged<'a, (Id, usize)>> {
+    fn add_abridged(&self, (file, position): (usize, u64), read: &ReadRows, found: &mut Found) {
+        let is_deleted = self.state.is_deleted(file, position);
+        found.unknown.extend(is_deleted.is_none().then_some(file));
+        if is_deleted != Some(true) && !read.add((file, position), &mut found.hits) {
+            found.unread.push((file, position));
+            found.hits.rows.push(Hit { file, position, key: 0..0, values: None, is_from_pages: false });
+        }
+    }
+
+    /// Whether an abridged row is known to lie before the place at which a range begins or resumes.
+    fn is_before(&self, range: &Range, row: &Input<'_, File>) -> bool {
+        let (key, Some((file, _)), position) = row.place() else { return false };
+        let (place, resume) = ((key, file, position), range.resume.as_deref().and_then(parse_resume));
+        match self.seek.is_backward {
+            _ if !row.is_certain() => resume.is_some_and(|last| (last.1, last.2) == (file, position)),
+            true => key >= &range.high[..] || resume.is_some_and(|last| place >= last),
+            false => key < &range.low[..] || resume.is_some_and(|last| place <= last),
+        }
+    }
+
+    /// Whether a row lies beyond the end of a range, and with it all that follow.
+    fn is_past(&self, range: &Range, row: &Input<'_, File>) -> bool {
+        if self.seek.is_backward { row.place().0 < &range.low[..] } else { row.place().0 >= &range.high[..] }
+    }
+
+    fn open<'r>(&self, range: &Range, recall: Recall<'r, File>) -> Result<Merged<'r, File>>
+    where
+        'a: 'r,
+    {
         let (is_backward, resume) = (self.seek.is_backward, range.resume.as_deref().and_then(parse_resume));
         let edge = (if is_backward { &range.high[..] } else { &range.low[..] }, 0, 0);
         let mut rows = Merged::new(is_backward);
@@ -287,14 +352,16 @@ impl<'a> Search<'a> {
                 }
             });
             let start = if is_backward { resumed.min(edge) } else { resumed.max(edge) };
-            let cursor = Cursor::open(&run.segments, start, is_backward, true)?;
-            if let Some(cursor) = cursor.filter(|cursor| contains(range, cursor.place().0)) {
+            if let Some(cursor) = Cursor::open(&run.segments, start, is_backward, true)? {
                 let state = self.state;
                 let name = move |member: u32| {
                     let member = Some(&run.members[member as usize]).filter(|member| !member.is_void)?;
                     Some((member.id, state.number_of(member.id)?))
                 };
-                rows.add(Input::new(cursor, Box::new(name)));
+                let input = Input::recalling(cursor, Box::new(name), recall, is_backward);
+                if !self.is_past(range, &input) {
+                    rows.add(input);
+                }
             }
         }
         Ok(rows)
@@ -341,8 +408,8 @@ impl<'a> Search<'a> {
     }
 }
 
-fn contains(range: &Range, key: &[u8]) -> bool {
-    (&range.low[..]..&range.high[..]).contains(&key)
+fn is_unread(hit: &Hit) -> bool {
+    hit.values.is_none() && !hit.is_from_pages
 }
 
 /// Returns the key, the file and the position of the last row that was returned, if there was one.

@@ -20,6 +20,7 @@ const PROBES: usize = 7;
 pub struct Filter {
     pub path: PathBuf,
     pub offset: u64,
+    /// Keys that follow each other with hardly a gap get no blocks, because their bounds say enough.
     pub blocks: u64,
     /// A random number that enters the checksums, so that no other file can pass for this one.
     pub identity: u64,
@@ -58,9 +59,22 @@ pub fn build(identity: u64, hashes: &[u64], bits_per_key: usize) -> Vec<u8> {
     blocks.into_flattened()
 }
 
+/// Whether all blocks of a filter match their checksums.
+pub fn is_intact(identity: u64, bytes: &[u8]) -> bool {
+    let matches = |(block, number): (&[u8], u64)| {
+        block.split_at_checked(DATA_BYTES).is_some_and(|(data, sum)| sum == checksum(identity, number, data))
+    };
+    bytes.chunks(BLOCK_BYTES).zip(0..).all(matches)
+}
+
 impl Filter {
     pub fn spans(&self, key: &[u8]) -> bool {
         (&self.first[..]..=&self.last[..]).contains(&key)
+    }
+
+    /// Whether the run may have any key that the filter [spans](Self::spans), so that there is nothing to read.
+    pub fn is_dense(&self) -> bool {
+        self.blocks == 0
     }
 
     /// Whether the run may have a key with this hash, or `None` if the file is unreadable or damaged.

@@ -44,7 +44,8 @@ pub enum Task {
     Fetch,
     /// It has [estimates](Reply::counts) of their numbers.
     Count,
-    /// It has their [positions](Reply::positions), or only those that are also in `within`.
+    /// It has their [positions](Reply::positions), or only those that are also in `within`. An index of stored keys may
+    /// add a few rows from just beyond each end of a range.
     List { within: Option<Positions> },
 }
 
@@ -77,6 +78,8 @@ pub struct Reply {
     pub rows_from_pages: u32,
     /// Set if any were.
     pub cache: Option<CacheReport>,
+    /// The index keeps only the beginnings of most keys, so their rows are read even if no other column is requested.
+    pub is_abridged: bool,
     /// For [`Task::Count`], an estimate for each range.
     pub counts: Vec<u64>,
     /// For [`Task::List`], the rows of the covered files, unless there are too many. `files` then has all uncovered ones.

@@ -21,10 +21,16 @@ pub struct Entry<'a> {
     /// The entry also stands for this many rows before it. Without a payload, their keys and positions count down by one.
     /// Otherwise they have the same key, and the payload is their [posting list](super::postings).
     pub span: u64,
+    /// The payload is a [pack](super::packs) instead, whose rows have any keys.
+    pub is_pack: bool,
     pub payload: &'a [u8],
 }
 
-impl Entry<'_> {
+impl<'a> Entry<'a> {
+    pub fn single(place: Place<'a>, payload: &'a [u8]) -> Self {
+        Self { place, span: 0, is_pack: false, payload }
+    }
+
     /// Returns the offset and the length of the block to which an entry of an inner block leads.
     pub fn child(mut self) -> (u64, u64) {
         (take_number(&mut self.payload), take_number(&mut self.payload))
@@ -38,11 +44,14 @@ pub fn shift(key: &mut [u8], by: i64) {
     }
 }
 
+/// Returns by how much a key exceeds another, if they differ only in the integers with which they end.
+pub fn distance(before: &[u8], next: &[u8]) -> Option<u64> {
+    let (before, next) = before.split_last_chunk().zip(next.split_last_chunk())?;
+    u64::from_be_bytes(*next.1).checked_sub(u64::from_be_bytes(*before.1)).filter(|_| before.0 == next.0)
+}
+
 pub fn is_successor(before: Place<'_>, next: Place<'_>) -> bool {
-    (before.1, before.2 + 1) == (next.1, next.2)
-        && before.0.split_last_chunk().zip(next.0.split_last_chunk()).is_some_and(|(before, next)| {
-            u64::from_be_bytes(*before.1).checked_add(1) == Some(u64::from_be_bytes(*next.1)) && before.0 == next.0
-        })
+    (before.1, before.2 + 1) == (next.1, next.2) && distance(before.0, next.0) == Some(1)
 }
 
 pub fn push_number(out: &mut Vec<u8>, mut number: u64) {
@@ -102,7 +111,8 @@ impl Block {
         let (key, mut rest) = rest.split_at(head as usize / 2);
         let place = (key, take_number(&mut rest) as u32, take_number(&mut rest));
         let span = if head % 2 == 1 { take_number(&mut rest) } else { 0 };
-        Entry { place, span, payload: rest }
+        let is_pack = head % 2 == 1 && span == 0;
+        Entry { place, span: if is_pack { take_number(&mut rest) } else { span }, is_pack, payload: rest }
     }
 
     /// Returns the number of entries before a place.
@@ -128,7 +138,8 @@ pub struct BlockBuilder {
 
 impl BlockBuilder {
     /// Returns false if the block has `least` entries, and no room for this one.
-    pub fn push(&mut self, Entry { place: (key, file, position), span, payload }: Entry<'_>, least: usize) -> bool {
+    pub fn push(&mut self, entry: Entry<'_>, least: usize) -> bool {
+        let Entry { place: (key, file, position), span, is_pack, payload } = entry;
         let (start, count) = (self.bytes.len(), self.entries.len());
         let prefix = match count {
             0 => key.len(),
@@ -144,6 +155,8 @@ impl BlockBuilder {
         push_number(&mut self.bytes, file.into());
         push_number(&mut self.bytes, position);
         if span > 0 {
+            // No other entry stores a span of zero, so that marks a pack.
+            self.bytes.extend(is_pack.then_some(0));
             push_number(&mut self.bytes, span);
         }
         self.bytes.extend_from_slice(payload);

@@ -1,6 +1,7 @@
 //! Reads the rows of one run, or of several, in either direction.
 
 use super::block::{self, Block, Entry, Place};
+use super::packs::{self, Pack};
 use super::postings::{self, Row};
 use super::segment::Segment;
 use crate::index::base::Result;
@@ -19,13 +20,15 @@ pub struct Cursor<'a> {
     row: Row,
     /// The rows of the entry, if it has a posting list.
     list: Vec<Row>,
+    /// Set if the entry has a pack.
+    pack: Option<Box<Pack>>,
     /// The numbers of the current row and of the last one within the entry.
     at: usize,
     last: usize,
 }
 
 impl<'a> Cursor<'a> {
-    /// Finds the first row at or after a place, or the last row before it.
+    /// Finds the first row at or after a place, or the last row before it. Abridged rows that could be there count too.
     pub fn open(
         segments: &'a [Segment],
         place: Place<'_>,
@@ -36,22 +39,31 @@ impl<'a> Cursor<'a> {
             return Ok(None);
         }
         let segment = segments.partition_point(|segment| segment.outline.last() < place);
-        let (path, key, row, list, at, last) = Default::default();
-        let mut cursor = Self { segments, segment, uses_cache, path, key, row, list, at, last };
+        let (path, key, row, list, pack, at, last) = Default::default();
+        let mut cursor = Self { segments, segment, uses_cache, path, key, row, list, pack, at, last };
         if segment < segments.len() {
             cursor.descend(|block| block.rank(place))?;
-            let before = block::partition_point(cursor.last, |at| {
-                cursor.move_to(at);
-                cursor.place() < place
-            });
+            let before = match &cursor.pack {
+                Some(pack) => pack.rank(place.0, is_backward),
+                None => block::partition_point(cursor.last, |at| {
+                    cursor.move_to(at);
+                    cursor.place() < place
+                }),
+            };
             cursor.move_to(before);
         }
         let is_found = if is_backward { cursor.step(true)? } else { segment < segments.len() };
         Ok(is_found.then_some(cursor))
     }
 
+    /// An abridged row has the [lower bound](packs::lower_bound) of its key here.
     pub fn place(&self) -> Place<'_> {
         (&self.key, self.row.0, self.row.1)
+    }
+
+    /// Returns how many bits of its key the current row has kept, if it is abridged.
+    pub fn kept_bits(&self) -> Option<usize> {
+        self.pack.as_ref().filter(|_| self.at < self.last).map(|pack| pack.kept_bits)
     }
 
     pub fn payload(&self) -> &[u8] {
@@ -105,7 +117,7 @@ impl<'a> Cursor<'a> {
 
     /// Completes the path, and moves to the last row of its entry.
     fn descend(&mut self, choose: impl Fn(&Block) -> usize) -> Result<()> {
-        let Segment { file, outline } = &self.segments[self.segment];
+        let Segment { file, outline, .. } = &self.segments[self.segment];
         while self.path.len() < outline.height {
             let extent = self.path.last().map_or(outline.root, |(parent, index)| parent.entry(*index).child());
             let block = Block(if self.uses_cache { file.read_cached(extent) } else { file.read(extent) }?);
@@ -113,14 +125,15 @@ impl<'a> Cursor<'a> {
             self.path.push((block, index));
         }
         let (leaf, index) = &self.path[outline.height - 1];
-        let Entry { place: (suffix, file, position), span, payload } = leaf.entry(*index);
+        let Entry { place: (suffix, file, position), span, is_pack, payload } = leaf.entry(*index);
         self.key.clear();
         self.key.reserve(leaf.prefix().len() + suffix.len());
         self.key.extend_from_slice(leaf.prefix());
         self.key.extend_from_slice(suffix);
         (self.row, self.at, self.last) = ((file, position), span as usize, span as usize);
         self.list.clear();
-        if span > 0 && !payload.is_empty() {
+        self.pack = is_pack.then(|| Box::new(Pack::decode(payload, self.last, self.place())));
+        if span > 0 && !is_pack && !payload.is_empty() {
             postings::unpack(payload, self.last, &mut self.list);
             self.list.push(self.row);
         }
@@ -129,7 +142,11 @@ impl<'a> Cursor<'a> {
 
     fn move_to(&mut self, at: usize) {
         let distance = at as i64 - std::mem::replace(&mut self.at, at) as i64;
-        if let Some(row) = self.list.get(at) {
+        if let Some(pack) = &self.pack {
+            let (key, file, position) = pack.place(at, &self.segments[self.segment].numbering);
+            key.clone_into(&mut self.key);
+            self.row = (file, position);
+        } else if let Some(row) = self.list.get(at) {
             self.row = *row;
         } else if distance != 0 {
             block::shift(&mut self.key, distance);
@@ -141,30 +158,74 @@ impl<'a> Cursor<'a> {
 /// Names the data files of a run, in the same order as their numbers. It returns `None` for a file whose entries are ignored.
 pub type Naming<'a, F> = Box<dyn Fn(u32) -> Option<F> + 'a>;
 
+/// Returns the whole key of a row, if that has been read from its data file.
+pub type Recall<'a, F> = &'a dyn Fn(F, u64) -> Option<&'a [u8]>;
+
+/// What stands for the key of the current row of an [`Input`].
+enum Key<'a> {
+    /// The entry has all of it.
+    Stored,
+    Recalled(&'a [u8]),
+    /// The key is abridged, and comes no earlier than this in the direction of the search.
+    Bound(Vec<u8>),
+}
+
 pub struct Input<'a, F> {
     pub cursor: Cursor<'a>,
     naming: Naming<'a, F>,
     file: Option<F>,
+    recall: Option<Recall<'a, F>>,
+    key: Key<'a>,
 }
 
 impl<'a, F: Copy> Input<'a, F> {
     pub fn new(cursor: Cursor<'a>, naming: Naming<'a, F>) -> Self {
-        Self { file: naming(cursor.row.0), cursor, naming }
+        Self { file: naming(cursor.row.0), cursor, naming, recall: None, key: Key::Stored }
+    }
+
+    /// Like [`Self::new`], for a run that may be abridged.
+    pub fn recalling(cursor: Cursor<'a>, naming: Naming<'a, F>, recall: Recall<'a, F>, is_backward: bool) -> Self {
+        let mut input = Self { recall: Some(recall), ..Self::new(cursor, naming) };
+        input.find_key(is_backward);
+        input
     }
 
     pub fn place(&self) -> (&[u8], Option<F>, u64) {
-        (&self.cursor.key, self.file, self.cursor.row.1)
+        let key = match &self.key {
+            Key::Stored => &self.cursor.key[..],
+            Key::Recalled(key) => key,
+            Key::Bound(bound) => bound,
+        };
+        (key, self.file, self.cursor.row.1)
+    }
+
+    /// Whether [`Self::place`] has the row's key. Otherwise the row may belong later, but never earlier.
+    pub fn is_certain(&self) -> bool {
+        !matches!(self.key, Key::Bound(_))
+    }
+
+    fn find_key(&mut self, is_backward: bool) {
+        let Some(kept_bits) = self.cursor.kept_bits() else { return self.key = Key::Stored };
+        let (lower, _, position) = self.cursor.place();
+        self.key = match self.recall.zip(self.file).and_then(|(recall, file)| recall(file, position)) {
+            Some(key) => Key::Recalled(key),
+            None if is_backward => Key::Bound(packs::upper_bound(lower, kept_bits)),
+            None => Key::Bound(lower.to_vec()),
+        };
     }
 
     fn step(&mut self, is_backward: bool) -> Result<bool> {
         let number = self.cursor.row.0;
         let has_row = match self.file {
-            // Only a posting list has rows of several files.
-            None if self.cursor.list.is_empty() => self.cursor.next_entry(is_backward)?,
+            // Only posting lists and packs have rows of several files.
+            None if self.cursor.list.is_empty() && self.cursor.pack.is_none() => self.cursor.next_entry(is_backward)?,
             _ => self.cursor.step(is_backward)?,
         };
         if has_row && self.cursor.row.0 != number {
             self.file = (self.naming)(self.cursor.row.0);
+        }
+        if has_row {
+            self.find_key(is_backward);
         }
         Ok(has_row)
     }

@@ -20,8 +20,10 @@ use super::planes;
 use crate::index::base::{Error, Result};
 use crate::metrics as names;
 
-/// Files of another version fail their checksums.
-const FORMAT_VERSION: u64 = 1;
+/// The version of the format enters the checksums, so an engine discards the files of a version that it does not know.
+const FORMAT_VERSION: u64 = 2;
+/// The names of that version end with this. Other files have version 1, which only lacks packs and stretches.
+const VERSION_SUFFIX: &str = "-v2";
 /// A flag in the size with which a stored block begins.
 const HAS_PLANES: u32 = 1 << 31;
 pub const TEMPORARY: &str = "tmp";
@@ -85,7 +87,9 @@ pub struct DiskFile {
 impl DiskFile {
     pub fn new(disk: &Arc<Disk>, path: PathBuf, bytes: u64) -> Self {
         disk.add(bytes);
-        let identity = XxHash64::oneshot(FORMAT_VERSION, path.file_stem().unwrap_or_default().as_encoded_bytes());
+        let name = path.file_stem().unwrap_or_default().as_encoded_bytes();
+        let version = if name.ends_with(VERSION_SUFFIX.as_bytes()) { FORMAT_VERSION } else { 1 };
+        let identity = XxHash64::oneshot(version, name);
         let (is_kept, is_damaged, may_be_torn, is_removed) = Default::default();
         Self { disk: disk.clone(), path, identity, bytes, is_kept, is_damaged, may_be_torn, is_removed }
     }
@@ -210,7 +214,8 @@ pub struct FileWriter<'a> {
 impl<'a> FileWriter<'a> {
     pub fn create(Destination { disk, prefix, reserve }: Destination<'a>) -> Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(&disk.directory)?;
-        let path = disk.directory.join(format!("{prefix}-{}.{TEMPORARY}", uuid::Uuid::new_v4().simple()));
+        let path =
+            disk.directory.join(format!("{prefix}-{}{VERSION_SUFFIX}.{TEMPORARY}", uuid::Uuid::new_v4().simple()));
         let output = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         Ok(Self { file: DiskFile::new(disk, path, 0), output, buffer: Vec::new(), reserve })
     }

@@ -1,11 +1,14 @@
 //! The format of runs and row copies. A run consists of segments, each of which is a file with a B-tree of blocks.
 
+mod bits;
 pub mod block;
 pub mod copy_reader;
 pub mod cursor;
 pub mod disk;
+pub mod packs;
 mod planes;
 pub mod postings;
 pub mod run;
 pub mod segment;
 pub mod sort;
+mod stretches;

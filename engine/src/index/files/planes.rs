@@ -64,7 +64,7 @@ mod tests {
         keys.sort();
         let mut builder = BlockBuilder::default();
         for (number, key) in keys.iter().enumerate() {
-            assert!(builder.push(Entry { place: (key, 3, number as u64 * 30_011), span: 0, payload: &[] }, 1));
+            assert!(builder.push(Entry::single((key, 3, number as u64 * 30_011), &[]), 1));
         }
         let block = builder.take();
         let planes = split(&block).unwrap();

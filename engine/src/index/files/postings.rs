@@ -3,6 +3,7 @@
 //! The first row is stored whole. The others are stored by file, as the gaps between their positions in a Rice code. A key
 //! that one in `n` rows has then takes about `log2(n) + 1.5` bits for each, which is close to the least that is possible.
 
+use super::bits::{BitReader, BitWriter};
 use super::block::{push_number, take_number};
 
 /// The number of a data file within its run, and a position in that file.
@@ -24,22 +25,22 @@ pub fn pack(rows: &[Row], out: &mut Vec<u8>) {
     if gaps.is_empty() {
         return;
     }
-    let (low_bits, mut writer) = (best_low_bits(&gaps), BitWriter { out, word: 0, used: 0 });
+    let (low_bits, mut writer) = (best_low_bits(&gaps), BitWriter::new(out));
     writer.push(low_bits.into(), 6);
     let (mut gaps, mut file) = (gaps.into_iter(), rows[0].0);
     for group in rows[1..].chunk_by(|a, b| a.0 == b.0) {
         writer.push_gamma(u64::from(group[0].0 - file) + 1);
         writer.push_gamma(group.len() as u64);
-        gaps.by_ref().take(group.len()).for_each(|gap| writer.push_gap(gap, low_bits));
+        gaps.by_ref().take(group.len()).for_each(|gap| push_gap(&mut writer, gap, low_bits));
         file = group[0].0;
     }
-    writer.push(0, 7);
+    writer.finish();
 }
 
 /// Appends the `count` rows of a list.
 pub fn unpack(mut bytes: &[u8], count: usize, rows: &mut Vec<Row>) {
     let (mut file, first) = (take_number(&mut bytes) as u32, take_number(&mut bytes));
-    let (end, mut next, mut reader) = (rows.len() + count, first + 1, BitReader { bytes, at: 0 });
+    let (end, mut next, mut reader) = (rows.len() + count, first + 1, BitReader::new(bytes));
     rows.reserve(count + 1);
     rows.push((file, first));
     let low_bits = reader.take(6) as u32;
@@ -49,7 +50,7 @@ pub fn unpack(mut bytes: &[u8], count: usize, rows: &mut Vec<Row>) {
             (file, next) = (file + later_files, 0);
         }
         for _ in 0..reader.take_gamma() {
-            next += reader.take_gap(low_bits) + 1;
+            next += take_gap(&mut reader, low_bits) + 1;
             rows.push((file, next - 1));
         }
     }
@@ -68,79 +69,16 @@ fn best_low_bits(gaps: &[u64]) -> u32 {
     [0, of_mean - 1, of_mean].into_iter().min_by_key(size).unwrap_or_default()
 }
 
-struct BitWriter<'a> {
-    out: &'a mut Vec<u8>,
-    /// The bits that do not fill a byte yet, and their number.
-    word: u64,
-    used: u32,
+fn push_gap(writer: &mut BitWriter<'_>, gap: u64, low_bits: u32) {
+    let high = (gap >> low_bits).min(ESCAPE.into()) as u32;
+    writer.push_unary(high);
+    if high < ESCAPE { writer.push(gap, low_bits) } else { writer.push_gamma(gap) }
 }
 
-impl BitWriter<'_> {
-    /// Appends the lowest `bits` bits of a value.
-    fn push(&mut self, value: u64, bits: u32) {
-        self.word |= (value & ((1 << bits) - 1)) << self.used;
-        self.used += bits;
-        while self.used >= 8 {
-            self.out.push(self.word as u8);
-            (self.word, self.used) = (self.word >> 8, self.used - 8);
-        }
-    }
-
-    fn push_unary(&mut self, number: u32) {
-        self.push(1 << number, number + 1);
-    }
-
-    /// The number must not be zero.
-    fn push_gamma(&mut self, number: u64) {
-        self.push_unary(number.ilog2());
-        self.push(number, number.ilog2());
-    }
-
-    fn push_gap(&mut self, gap: u64, low_bits: u32) {
-        let high = (gap >> low_bits).min(ESCAPE.into()) as u32;
-        self.push_unary(high);
-        if high < ESCAPE { self.push(gap, low_bits) } else { self.push_gamma(gap) }
-    }
-}
-
-struct BitReader<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl BitReader<'_> {
-    /// Returns at least the next 57 bits, which are zero beyond the end.
-    fn peek(&self) -> u64 {
-        let rest = &self.bytes[self.at / 8..];
-        let word = match rest.first_chunk() {
-            Some(bytes) => u64::from_le_bytes(*bytes),
-            None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
-        };
-        word >> (self.at % 8)
-    }
-
-    fn take(&mut self, bits: u32) -> u64 {
-        let value = self.peek() & ((1 << bits) - 1);
-        self.at += bits as usize;
-        value
-    }
-
-    fn take_unary(&mut self) -> u32 {
-        let number = self.peek().trailing_zeros();
-        self.at += number as usize + 1;
-        number
-    }
-
-    fn take_gamma(&mut self) -> u64 {
-        let bits = self.take_unary();
-        1 << bits | self.take(bits)
-    }
-
-    fn take_gap(&mut self, low_bits: u32) -> u64 {
-        match self.take_unary() {
-            ESCAPE => self.take_gamma(),
-            high => u64::from(high) << low_bits | self.take(low_bits),
-        }
+fn take_gap(reader: &mut BitReader<'_>, low_bits: u32) -> u64 {
+    match reader.take_unary() {
+        ESCAPE => reader.take_gamma(),
+        high => u64::from(high) << low_bits | reader.take(low_bits),
     }
 }
 

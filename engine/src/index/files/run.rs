@@ -2,6 +2,7 @@
 //! so the run exists once that file has its final name.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use coldfront_core::index::seek::{decode, encode};
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::block::Place;
 use super::cursor::{Cursor, Input, Merged, START};
 use super::disk::{Destination, DiskFile, TEMPORARY};
+use super::packs::Numbering;
 use super::segment::{KeyHashes, Outline, Segment, SegmentWriter};
 use crate::index::base::{self, Error, Id, Result};
 use crate::request::IsCanceled;
@@ -35,6 +37,10 @@ pub struct Member {
     pub omitted: Vec<u64>,
 }
 
+fn numbering(members: &[Member]) -> Arc<Numbering> {
+    Arc::new(Numbering::new(members.iter().map(|member| member.rows)))
+}
+
 pub struct Run {
     /// These are sorted by ID, so rows with equal keys have the same order in every run.
     pub members: Vec<Member>,
@@ -46,22 +52,28 @@ pub struct Run {
 impl Run {
     /// Reads the header from the last segment, and takes the others from `parts`, by identity.
     pub fn load(last: DiskFile, parts: &mut HashMap<u64, DiskFile>) -> Result<Self> {
-        let (members, outlines): (_, Vec<Outline>) = decode(&last.trailer()?).map_err(|_| Error::Lost)?.0;
+        let trailer = last.trailer()?;
+        let ((members, mut outlines), rest): ((_, Vec<Outline>), _) = decode(&trailer).map_err(|_| Error::Lost)?;
+        if !rest.is_empty() {
+            let savings: Vec<_> = decode(rest).map_err(|_| Error::Lost)?.0;
+            outlines.iter_mut().zip(savings).for_each(|(outline, savings)| outline.savings = savings);
+        }
         parts.insert(last.identity, last);
-        let find = |outline: Outline| Some(Segment { file: parts.remove(&outline.identity)?, outline });
-        let segments = outlines.into_iter().map(find).collect::<Option<_>>().ok_or(Error::Lost)?;
-        Ok(Self { members, segments, is_merging: false.into() })
+        let find = |outline: Outline| Some((parts.remove(&outline.identity)?, outline));
+        Ok(Self::new(members, outlines.into_iter().map(find).collect::<Option<_>>().ok_or(Error::Lost)?))
+    }
+
+    fn new(members: Vec<Member>, segments: Vec<(DiskFile, Outline)>) -> Self {
+        let numbering = numbering(&members);
+        let segment = |(file, outline)| Segment { file, outline, numbering: numbering.clone() };
+        Self { members, segments: segments.into_iter().map(segment).collect(), is_merging: false.into() }
     }
 
     /// Writes a run that has only a filter. It proves that its files lack a key, but cannot find one.
     pub fn of_filter(destination: Destination<'_>, members: Vec<Member>, keys: &KeyHashes) -> Result<Self> {
         let (mut output, outline) = keys.write(destination)?;
         output.write_trailer(&encode(&(&members, vec![&outline])))?;
-        Ok(Self {
-            members,
-            segments: vec![Segment { file: output.finish(FILTER)?, outline }],
-            is_merging: false.into(),
-        })
+        Ok(Self::new(members, vec![(output.finish(FILTER)?, outline)]))
     }
 
     /// Returns the member for a data file, unless it is void.
@@ -99,6 +111,15 @@ impl Run {
         self.segments.iter().map(|segment| segment.outline.rows).sum()
     }
 
+    /// Returns the number of rows of whose keys the run has only the [beginnings](super::packs).
+    pub fn abridged_rows(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.outline.savings.abridged_rows).sum()
+    }
+
+    pub fn is_abridged(&self) -> bool {
+        self.abridged_rows() > 0
+    }
+
     /// Returns the sequence number of the newest data file.
     pub fn sequence(&self) -> i64 {
         self.members.iter().map(|member| member.sequence).max().unwrap_or(0)
@@ -117,23 +138,33 @@ pub struct RunWriter<'a> {
     destination: Destination<'a>,
     extension: &'static str,
     has_filters: bool,
-    segments: Vec<Segment>,
+    /// Set if keys may be abridged.
+    numbering: Option<Arc<Numbering>>,
+    segments: Vec<(DiskFile, Outline)>,
     current: SegmentWriter<'a>,
 }
 
 impl<'a> RunWriter<'a> {
     pub fn create(destination: Destination<'a>, extension: &'static str, has_filters: bool) -> Result<Self> {
         let current = SegmentWriter::create(destination, has_filters)?;
-        Ok(Self { destination, extension, has_filters, segments: Vec::new(), current })
+        Ok(Self { destination, extension, has_filters, numbering: None, segments: Vec::new(), current })
+    }
+
+    /// Lets the writer abridge keys. It must have no rows yet, and has to be finished with the same members.
+    pub fn abridge(&mut self, members: &[Member]) {
+        self.current.abridge(self.numbering.insert(numbering(members)).clone());
     }
 
     /// Places must ascend.
     pub fn push(&mut self, place: Place<'_>, payload: &[u8]) -> Result<()> {
         if self.current.is_full() {
-            let next = SegmentWriter::create(self.destination, self.has_filters)?;
+            let mut next = SegmentWriter::create(self.destination, self.has_filters)?;
+            if let Some(numbering) = &self.numbering {
+                next.abridge(numbering.clone());
+            }
             let (output, outline) = std::mem::replace(&mut self.current, next).end()?;
             let file = output.finish(if self.extension == TEMPORARY { TEMPORARY } else { PART })?;
-            self.segments.push(Segment { file, outline });
+            self.segments.push((file, outline));
         }
         self.current.push(place, payload)
     }
@@ -146,6 +177,7 @@ impl<'a> RunWriter<'a> {
     ) -> Result<()> {
         let (mut rows, mut count) = (Merged::new(false), 0u64);
         for (run, numbers) in runs {
+            assert!(!run.is_abridged(), "only whole keys can be merged");
             if let Some(cursor) = Cursor::open(&run.segments, START, false, false)? {
                 rows.add(Input::new(cursor, Box::new(|member| numbers[member as usize])));
             }
@@ -165,9 +197,10 @@ impl<'a> RunWriter<'a> {
 
     pub fn finish(mut self, members: Vec<Member>) -> Result<Run> {
         let (mut output, outline) = self.current.end()?;
-        let outlines: Vec<_> = self.segments.iter().map(|segment| &segment.outline).chain([&outline]).collect();
-        output.write_trailer(&encode(&(&members, outlines)))?;
-        self.segments.push(Segment { file: output.finish(self.extension)?, outline });
-        Ok(Run { members, segments: self.segments, is_merging: false.into() })
+        let outlines: Vec<_> = self.segments.iter().map(|(_, outline)| outline).chain([&outline]).collect();
+        let savings: Vec<_> = outlines.iter().map(|outline| &outline.savings).collect();
+        output.write_trailer(&encode(&(&members, outlines, savings)))?;
+        self.segments.push((output.finish(self.extension)?, outline));
+        Ok(Run::new(members, self.segments))
     }
 }

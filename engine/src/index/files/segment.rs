@@ -1,11 +1,15 @@
 //! Writes one file of a run: a B-tree whose inner entries have the last place of each child, and a filter.
 
+use std::sync::Arc;
+
 use coldfront_core::index::filter::{self, Filter};
 use serde::{Deserialize, Serialize};
 
 use super::block::{self, BlockBuilder, Entry, Place};
 use super::disk::{Destination, DiskFile, Extent, FileWriter};
+use super::packs::{Numbering, PackBuilder};
 use super::postings::{self, Row};
+use super::stretches::{Stretch, Stretches};
 use crate::index::base::Result;
 
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -22,29 +26,57 @@ pub struct Outline {
     pub filter: Option<Extent>,
     pub first_key: Vec<u8>,
     last: (Vec<u8>, u32, u64),
+    /// A header has these after all outlines, because that of the first format ends there.
+    #[serde(skip)]
+    pub savings: Savings,
+}
+
+/// What a segment has left out.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Savings {
+    /// These take the place of the filter if the keys are consecutive.
+    stretches: Vec<Stretch>,
+    /// The number of abridged rows, and an estimate of the space that they would take with whole keys.
+    pub abridged_rows: u64,
+    pub unabridged_bytes: u64,
 }
 
 impl Outline {
     pub fn last(&self) -> Place<'_> {
         (&self.last.0, self.last.1, self.last.2)
     }
+
+    pub fn has_filters(&self) -> bool {
+        self.filter.is_some() || !self.savings.stretches.is_empty()
+    }
+
+    fn set_last(&mut self, (key, file, position): Place<'_>) {
+        key.clone_into(&mut self.last.0);
+        (self.last.1, self.last.2) = (file, position);
+    }
 }
 
 pub struct Segment {
     pub file: DiskFile,
     pub outline: Outline,
+    pub numbering: Arc<Numbering>,
 }
 
 impl Segment {
-    pub fn filter(&self) -> Option<Filter> {
-        self.outline.filter.map(|(offset, bytes)| Filter {
+    /// Returns `None` if the segment has rows but no filter.
+    pub fn filters(&self) -> Option<Vec<Filter>> {
+        let Outline { rows, filter, savings, first_key, last, .. } = &self.outline;
+        let describe = |(offset, bytes): Extent, first: &[u8], last: &[u8]| Filter {
             path: self.file.path.clone(),
             offset,
             blocks: bytes / filter::BLOCK_BYTES as u64,
             identity: self.file.identity,
-            first: self.outline.first_key.clone(),
-            last: self.outline.last.0.clone(),
-        })
+            first: first.to_vec(),
+            last: last.to_vec(),
+        };
+        let bloom = filter.map(|extent| describe(extent, first_key, &last.0));
+        let dense = savings.stretches.iter().map(|(first, last)| describe((0, 0), first, last));
+        (*rows == 0 || self.outline.has_filters()).then(|| bloom.into_iter().chain(dense).collect())
     }
 }
 
@@ -72,7 +104,7 @@ impl Tree<'_> {
         block::push_number(&mut payload, length);
         let (suffix, file, position) = block.entry(block.count() - 1).place;
         let key = [block.prefix(), suffix].concat();
-        self.push(level + 1, Entry { place: (&key, file, position), span: 0, payload: &payload })
+        self.push(level + 1, Entry::single((&key, file, position), &payload))
     }
 
     fn write_root(&mut self) -> Result<Extent> {
@@ -94,13 +126,22 @@ pub struct SegmentWriter<'a> {
     list: Vec<Row>,
     listed_rows: u64,
     hashes: Option<Vec<u64>>,
+    stretches: Stretches,
+    /// Set if keys may be abridged. It has the rows that follow all others.
+    pack: Option<PackBuilder>,
 }
 
 impl<'a> SegmentWriter<'a> {
     pub fn create(destination: Destination<'a>, has_filter: bool) -> Result<Self> {
         let tree = Tree { output: FileWriter::create(destination)?, levels: Vec::new() };
         let outline = Outline { identity: tree.output.file.identity, ..Outline::default() };
-        Ok(Self { tree, outline, span: None, list: Vec::new(), listed_rows: 0, hashes: has_filter.then(Vec::new) })
+        let (span, list, listed_rows, stretches, pack) = Default::default();
+        Ok(Self { tree, outline, span, list, listed_rows, hashes: has_filter.then(Vec::new), stretches, pack })
+    }
+
+    /// Lets the writer abridge keys where that pays. No row may then have a payload.
+    pub fn abridge(&mut self, numbering: Arc<Numbering>) {
+        self.pack = Some(PackBuilder::new(numbering));
     }
 
     pub fn is_full(&self) -> bool {
@@ -109,6 +150,38 @@ impl<'a> SegmentWriter<'a> {
     }
 
     pub fn push(&mut self, place: Place<'_>, payload: &[u8]) -> Result<()> {
+        if let Some(hashes) = &mut self.hashes {
+            hashes.push(filter::hash(place.0));
+            self.stretches.add(place.0);
+        }
+        if self.outline.rows == 0 {
+            self.outline.first_key = place.0.to_vec();
+        }
+        self.outline.rows += 1;
+        let Some(pack) = &mut self.pack else { return self.push_whole(place, payload) };
+        assert!(payload.is_empty(), "a pack has no payloads");
+        pack.push(place);
+        if pack.is_full() { self.end_pack() } else { Ok(()) }
+    }
+
+    fn end_pack(&mut self) -> Result<()> {
+        let Some(mut pack) = self.pack.take() else { return Ok(()) };
+        if let Some(entry) = pack.encode() {
+            self.end_span()?;
+            let (span, place) = (pack.count() as u64 - 1, pack.place(pack.count() - 1));
+            self.tree.push(0, Entry { place, span, is_pack: true, payload: &entry.payload })?;
+            self.outline.set_last(place);
+            self.outline.savings.abridged_rows += span;
+            self.outline.savings.unabridged_bytes += entry.unabridged_bytes;
+        } else {
+            (0..pack.count()).try_for_each(|at| self.push_whole(pack.place(at), &[]))?;
+        }
+        pack.clear();
+        self.pack = Some(pack);
+        Ok(())
+    }
+
+    fn push_whole(&mut self, place: Place<'_>, payload: &[u8]) -> Result<()> {
         let last = self.outline.last();
         let fits_list = self.list.len() + 1 < postings::ROWS_MAX && last.2 < postings::POSITION_MAX;
         match &mut self.span {
@@ -123,20 +196,11 @@ impl<'a> SegmentWriter<'a> {
                 self.end_span()?;
                 match payload {
                     [] => self.span = Some(0),
-                    _ => self.tree.push(0, Entry { place, span: 0, payload })?,
+                    _ => self.tree.push(0, Entry::single(place, payload))?,
                 }
             }
         }
-        if let Some(hashes) = &mut self.hashes {
-            hashes.push(filter::hash(place.0));
-        }
-        let Outline { rows, first_key, last, .. } = &mut self.outline;
-        if *rows == 0 {
-            *first_key = place.0.to_vec();
-        }
-        last.0.clear();
-        last.0.extend_from_slice(place.0);
-        (*rows, last.1, last.2) = (*rows + 1, place.1, place.2);
+        self.outline.set_last(place);
         Ok(())
     }
 
@@ -147,14 +211,17 @@ impl<'a> SegmentWriter<'a> {
             postings::pack(&self.list, &mut payload);
             self.list.clear();
         }
-        self.tree.push(0, Entry { place: self.outline.last(), span, payload: &payload })
+        self.tree.push(0, Entry { place: self.outline.last(), span, is_pack: false, payload: &payload })
     }
 
     pub fn end(mut self) -> Result<(FileWriter<'a>, Outline)> {
+        self.end_pack()?;
         self.end_span()?;
         if self.outline.rows > 0 {
             (self.outline.root, self.outline.height) = (self.tree.write_root()?, self.tree.levels.len());
-            let filter = self.hashes.map(|hashes| filter::build(self.outline.identity, &hashes, filter::BITS_PER_KEY));
+            self.outline.savings.stretches = self.stretches.finish();
+            let hashes = self.hashes.filter(|_| self.outline.savings.stretches.is_empty());
+            let filter = hashes.map(|hashes| filter::build(self.outline.identity, &hashes, filter::BITS_PER_KEY));
             self.outline.filter = filter.map(|bytes| self.tree.output.write_unverified(&bytes)).transpose()?;
         }
         Ok((self.tree.output, self.outline))

@@ -28,6 +28,13 @@ impl Item {
     }
 }
 
+/// How a run is written.
+#[derive(Clone, Copy)]
+pub struct Form {
+    pub has_filters: bool,
+    pub may_abridge: bool,
+}
+
 pub struct Sorter<'a> {
     destination: Destination<'a>,
     is_canceled: IsCanceled<'a>,
@@ -113,15 +120,22 @@ impl<'a> Sorter<'a> {
         Ok(())
     }
 
-    pub fn finish(mut self, members: Vec<Member>, has_filters: bool) -> Result<Run> {
-        let mut writer = RunWriter::create(self.destination, RUN, has_filters)?;
-        if self.spilled.is_empty() {
+    /// The run also gets the rows of `others`, as in [`RunWriter::merge`].
+    pub fn finish(mut self, members: Vec<Member>, form: Form, others: &[(&Run, &[Option<u32>])]) -> Result<Run> {
+        let mut writer = RunWriter::create(self.destination, RUN, form.has_filters)?;
+        if form.may_abridge {
+            writer.abridge(&members);
+        }
+        if self.spilled.is_empty() && others.is_empty() {
             self.drain(&mut writer)?;
         } else {
-            self.spill()?;
+            if !self.items.is_empty() || !self.lists.is_empty() {
+                self.spill()?;
+            }
             drop((self.items, self.bytes, self.lists));
             let numbers: Vec<_> = (0..members.len() as u32).map(Some).collect();
-            writer.merge(self.spilled.iter().map(|run| (run, &numbers[..])), self.is_canceled)?;
+            let spilled = self.spilled.iter().map(|run| (run, &numbers[..]));
+            writer.merge(spilled.chain(others.iter().copied()), self.is_canceled)?;
         }
         writer.finish(members)
     }

@@ -80,6 +80,15 @@ impl Layout {
         }
     }
 
+    /// Returns the key of a row, given the values of the key columns as a reply has them.
+    pub fn key<'v>(&self, values: impl Iterator<Item = Option<&'v [u8]>>) -> Vec<u8> {
+        let mut key = Vec::new();
+        for ((ty, order), value) in self.keys.iter().zip(values) {
+            key::push(&mut key, value.map_or(Value::Null, |bytes| key_value(*ty, bytes)), *order);
+        }
+        key
+    }
+
     /// Returns where [`Self::decode`] puts the exact value of a field.
     pub fn position(&self, field: &Field) -> Option<usize> {
         let is_exact = |at: usize| self.keys.get(at).is_none_or(|(ty, _)| !is_lossy(*ty));

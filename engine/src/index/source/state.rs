@@ -49,6 +49,7 @@ impl Version {
 pub struct State {
     pub(in crate::index) id: Id,
     pub(in crate::index) io: TableIo,
+    pub(in crate::index) metadata: Arc<TableMetadata>,
     /// The files that have rows.
     pub(in crate::index) files: Files,
     pub(in crate::index) rows: u64,
@@ -86,6 +87,7 @@ impl State {
         Ok(Self {
             id: version.id(),
             io: objects.table(metadata),
+            metadata: metadata.clone(),
             rows: files.rows(),
             bytes: files.bytes(),
             files,

@@ -1,6 +1,7 @@
 //! Compares lookups with a sorted map. In tests, segments and sort buffers are small. `engine/tests/index/` has the
 //! comparisons with scans.
 
+mod small_runs;
 mod world;
 
 use std::fs::{self, File};

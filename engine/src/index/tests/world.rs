@@ -1,8 +1,8 @@
-//! A table `(k bigint, v text, p bigint)` of staged files, with a unique index on `k`. The files lack `p`, whose partition
-//! value is the number of the file.
+//! A table `(k bigint, v text, p bigint, s text)` of staged files, with a unique index on `k`. The files lack `p`,
+//! whose partition value is the number of the file.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
@@ -32,6 +32,9 @@ use crate::runtime;
 use crate::scan::DataFile;
 use crate::storage::Objects;
 
+/// The values of `k` and `s`.
+pub type Row = (i64, Option<String>);
+
 pub struct World {
     directory: tempfile::TempDir,
     pub store: Arc<Store>,
@@ -55,6 +58,13 @@ pub fn range(low: i64, high: i64) -> Range {
     Range { low: key_of(low), high: key_of(high), ..Range::default() }
 }
 
+fn objects(directory: &Path) -> Arc<Objects> {
+    let lake = Lake { warehouse: directory.display().to_string(), catalog_uri: EMBEDDED.into(), ..Lake::default() };
+    let cache = Cache::new(&CacheSettings { memory_mb: 16, directory: directory.join("cache"), disk_mb: 0 });
+    let stores = Arc::new(Stores::new(&lake, Profile::Interactive));
+    Objects::new(&lake, stores, Arc::new(cache), runtime::handle().clone())
+}
+
 impl World {
     pub fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -62,14 +72,11 @@ impl World {
         let field = |id, name, kind| json!({"id": id, "name": name, "type": kind, "required": false});
         let metadata = json!({
             "format-version": 1, "table-uuid": uuid::Uuid::new_v4(), "location": warehouse, "last-updated-ms": 1,
-            "last-column-id": 3, "partition-spec": [{"source-id": 3, "field-id": 1000, "name": "p", "transform": "identity"}],
-            "schema": {"type": "struct", "fields": [field(1, "k", "long"), field(2, "v", "string"), field(3, "p", "long")]},
+            "last-column-id": 4, "partition-spec": [{"source-id": 3, "field-id": 1000, "name": "p", "transform": "identity"}],
+            "schema": {"type": "struct", "fields": [field(1, "k", "long"), field(2, "v", "string"), field(3, "p", "long"), field(4, "s", "string")]},
         });
         let metadata = Arc::new(serde_json::from_value(metadata).unwrap());
-        let lake = Lake { warehouse, catalog_uri: EMBEDDED.into(), ..Lake::default() };
-        let cache = Cache::new(&CacheSettings { memory_mb: 16, directory: directory.path().join("cache"), disk_mb: 0 });
-        let stores = Arc::new(Stores::new(&lake, Profile::Interactive));
-        let objects = Objects::new(&lake, stores, Arc::new(cache), runtime::handle().clone());
+        let objects = objects(directory.path());
         let keys = Keys::Stored(vec![(Column { name: "k".into(), ty: ColumnType::Int8 }, Order::default())]);
         Self {
             store: Store::new(directory.path().join("index"), 1),
@@ -85,15 +92,37 @@ impl World {
     }
 
     pub fn add(&mut self, keys: impl IntoIterator<Item = i64>) {
-        let (keys, number) = (Int64Array::from_iter_values(keys), self.numbers.len());
+        self.add_rows(&Vec::from_iter(keys.into_iter().map(|key| (key, None))));
+    }
+
+    /// Returns the key of a row in an index on `k`, on `s` or on both.
+    pub fn key(&self, (k, s): &Row) -> Vec<u8> {
+        let (Keys::Stored(columns), mut key) = (&self.index.keys, Vec::new()) else { panic!("keys are stored") };
+        let s = s.as_ref().map_or(Value::Null, |text| Value::Bytes(text.as_bytes()));
+        for (column, order) in columns {
+            key::push(&mut key, if column.name == "k" { Value::Integer(*k) } else { s }, *order);
+        }
+        key
+    }
+
+    /// Returns the key, the file and the position of the table's rows, in the order of the index.
+    pub fn places(&self) -> Vec<&(Vec<u8>, u128, u64)> {
+        let live: Vec<_> = self.version.staged.iter().map(|new| self.numbers[new.file.file_path()]).collect();
+        self.rows.iter().filter(|(_, file)| live.contains(file)).map(|(place, _)| place).collect()
+    }
+
+    pub fn add_rows(&mut self, rows: &[Row]) {
+        let (keys, number) = (Int64Array::from_iter_values(rows.iter().map(|row| row.0)), self.numbers.len());
+        let texts = StringArray::from_iter(rows.iter().map(|row| row.1.as_deref()));
         let values = StringArray::from_iter_values((0..keys.len()).map(|row| format!("{number} {row}")));
-        let columns: [(_, ArrayRef); 2] = [("k", Arc::new(keys.clone())), ("v", Arc::new(values))];
+        let columns: [(_, ArrayRef); 3] =
+            [("k", Arc::new(keys.clone())), ("v", Arc::new(values)), ("s", Arc::new(texts))];
         let mut batch = RecordBatch::try_from_iter(columns).unwrap();
         if self.has_field_ids {
             batch =
                 adapt::batch(&batch, &adapt::arrow_schema(&self.version.metadata.full_schema()).unwrap(), "").unwrap();
         }
-        let batch = batch.project(&[0, 1]).unwrap();
+        let batch = batch.project(&[0, 1, batch.num_columns() - 1]).unwrap();
         let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(self.properties.clone())).unwrap();
         writer.write(&batch).unwrap();
         let (bytes, path) =
@@ -109,7 +138,8 @@ impl World {
         file.partition([Some(Literal::long(number as i64))].into_iter().collect());
         let new = NewFile { file: file.build().unwrap(), spec_id: 0 };
         let id = LiveFile::new(Arc::new(DataFile::staged(&self.version.metadata, &new))).id;
-        self.rows.extend(keys.values().iter().zip(0..).map(|(key, row)| ((key_of(*key), id, row), number)));
+        let places = Vec::from_iter(rows.iter().zip(0..).map(|(row, at)| ((self.key(row), id, at), number)));
+        self.rows.extend(places);
         self.numbers.insert(path, number);
         self.version.staged.push(new);
     }
@@ -153,6 +183,11 @@ impl World {
     pub fn restart(&mut self) {
         self.settle();
         self.store = Store::new(self.store.disk.directory.clone(), 1);
+    }
+
+    pub fn empty_cache(&mut self) {
+        self.version.objects = objects(self.directory.path());
+        self.restart();
     }
 
     pub fn local_files(&self) -> Vec<PathBuf> {
@@ -203,7 +238,7 @@ impl World {
 
     pub fn check_all(&self) {
         for is_backward in [false, true] {
-            let (ranges, all) = (vec![range(i64::MIN, i64::MAX)], u32::MAX);
+            let (ranges, all) = (vec![Range { high: vec![u8::MAX], ..Range::default() }], u32::MAX);
             self.check(Seek { ranges, is_backward, rows_max: all, rows_per_range_max: all, ..Seek::default() }, |_| {});
         }
     }

@@ -139,6 +139,18 @@ impl ColdIndex {
         observations::note_coverage(self.oid, self.variant, is_covered);
     }
 
+    pub fn note_abridged(&self, is_abridged: bool) {
+        // The other variant of the same index has computed keys, which are always whole.
+        if self.computed.is_none() {
+            observations::note_abridged(self.oid, is_abridged);
+        }
+    }
+
+    /// Whether the values of the index's columns come from its entries, as far as the last reply has shown.
+    pub fn has_values(&self) -> bool {
+        self.computed.is_none() && !observations::is_abridged(self.oid)
+    }
+
     pub fn was_declined_recently(&self) -> bool {
         observations::lacks_files(self.oid, self.variant)
     }

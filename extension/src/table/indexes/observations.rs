@@ -3,7 +3,7 @@
 //! The planner needs that for its costs, but must not ask the engine, on which statements on hot rows do not depend. An
 //! observation that is lost, outdated or meant for another relation can only lead to a slower plan.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use coldfront_core::index::seek::CacheReport;
 use pgrx::{
@@ -24,6 +24,8 @@ struct Slot {
     owner: AtomicU64,
     /// For an index, when each variant last lacked files.
     uncovered_at: [AtomicI64; 2],
+    /// For an index of stored keys, whether it has abridged most of them.
+    is_abridged: AtomicBool,
     /// For a table, its last [`CacheReport`], and when that arrived.
     copied_percent: AtomicI64,
     latency_us: AtomicI64,
@@ -70,6 +72,16 @@ pub fn note_coverage(index: Oid, variant: u8, is_complete: bool) {
 pub fn lacks_files(index: Oid, variant: u8) -> bool {
     let since = find(index).map_or(0, |slot| slot.uncovered_at[usize::from(variant)].load(Relaxed));
     since != 0 && xact::now() < since + UNCOVERED_US
+}
+
+pub fn note_abridged(index: Oid, is_now_abridged: bool) {
+    if is_now_abridged != is_abridged(index) {
+        claim(index).is_abridged.store(is_now_abridged, Relaxed);
+    }
+}
+
+pub fn is_abridged(index: Oid) -> bool {
+    find(index).is_some_and(|slot| slot.is_abridged.load(Relaxed))
 }
 
 /// One miss does not make the cache cold, nor one hit warm, so the latency is a moving average.

@@ -268,6 +268,9 @@ impl Reader {
         // Rows that are named by their positions need no run, so they say nothing about the index.
         if request.ranges.first().is_some_and(|range| range.positions.is_none()) {
             index.note_reply(uncovered == 0);
+            if uncovered == 0 {
+                index.note_abridged(answer.reply.is_abridged);
+            }
         }
         Ok(Some(answer))
     }

@@ -17,7 +17,7 @@ pub fn may_contain(filters: &[Filter], key: &[u8]) -> Option<bool> {
     let hash = filter::hash(key);
     OPEN.with_borrow_mut(|open| {
         for filter in filters.iter().filter(|filter| filter.spans(key)) {
-            if filter.may_contain(file(open, filter)?, hash)? {
+            if filter.is_dense() || filter.may_contain(file(open, filter)?, hash)? {
                 return Some(true);
             }
         }

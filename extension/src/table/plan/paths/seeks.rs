@@ -220,7 +220,7 @@ impl<'a> Scan<'a> {
 
         let skipped = fetched * wanted.map_or(0.0, |wanted| self.skipped_rows() / wanted).min(1.0);
         let fetched = fetched - skipped;
-        let fetching = match index.computed.is_none() && prices.reads_only(info.attributes()) {
+        let fetching = match index.has_values() && prices.reads_only(info.attributes()) {
             true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
             false => {
                 let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
