@@ -20,6 +20,9 @@ SELECT v.schema_name::text, v.table_name::text, v.iceberg_table, coalesce(c.enab
        c.compact_schedule, c.manifests_schedule, c.expire_schedule, c.orphans_schedule, c.metadata_schedule,
        extract(epoch FROM coldfront._recovery_window())::float8 AS recovery_window_s,
        (SELECT coldfront._has_other_readers()) AS has_other_readers,
+       EXISTS (SELECT FROM pg_index JOIN pg_class AS t ON t.oid = indrelid JOIN pg_namespace AS n ON n.oid = t.relnamespace
+                WHERE (n.nspname, t.relname) = (v.schema_name, v.table_name)
+                   OR (n.nspname, t.relname) = ('coldfront_base', v.foreign_table)) AS is_indexed,
        ARRAY(SELECT coldfront._pinned_snapshots(v.iceberg_table)) AS pins
   FROM coldfront.tiered_views AS v
   LEFT JOIN coldfront.maintenance_config AS c USING (schema_name, table_name)
@@ -69,6 +72,7 @@ fn relation(row: &PgRow) -> std::result::Result<Relation, sqlx::Error> {
         configured: Configured {
             is_tiered_by_partitions: row.try_get("is_tiered_by_partitions")?,
             has_other_readers: row.try_get("has_other_readers")?,
+            is_indexed: row.try_get("is_indexed")?,
             target_file_bytes: bytes(row.try_get("target_file_bytes")?),
             small_file_bytes: bytes(row.try_get("small_file_bytes")?),
             min_input_files: count(row.try_get("min_input_files")?),

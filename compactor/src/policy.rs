@@ -29,6 +29,7 @@ const ORPHAN_AGE_MIN_S: f64 = 3600.0;
 pub struct Configured {
     pub is_tiered_by_partitions: bool,
     pub has_other_readers: bool,
+    pub is_indexed: bool,
     pub target_file_bytes: Option<u64>,
     pub small_file_bytes: Option<u64>,
     pub min_input_files: Option<usize>,
@@ -77,6 +78,8 @@ pub struct Policy {
     pub rewrites_up_to: Option<i64>,
     /// The hidden columns for which no file is rewritten, because no other engine would read them.
     pub unwanted_columns: BTreeSet<i32>,
+    /// Whether the table has an index in PostgreSQL, and so needs small pages.
+    pub is_indexed: bool,
     pub target_file_bytes: u64,
     pub small_file_bytes: u64,
     pub min_input_files: usize,
@@ -145,6 +148,7 @@ impl Policy {
             || metadata.properties().contains_key(hidden::REQUEST_PROPERTY);
         Ok(Self {
             unwanted_columns: if fills_columns { BTreeSet::new() } else { hidden::field_ids(metadata) },
+            is_indexed: configured.is_indexed,
             limits_rewrites: args.is_automatic,
             keeps_archived_files: args.is_automatic && is_tiered && !has_own_layout,
             grows_archived_files: property(CREATED_PROPERTY)

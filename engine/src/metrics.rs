@@ -47,6 +47,7 @@ pub const STORE_READ_BYTES: &str = "coldfront_engine_store_read_bytes_total";
 
 pub const INDEX_SEEKS_TOTAL: &str = "coldfront_engine_index_seeks_total";
 pub const INDEX_DECLINED_TOTAL: &str = "coldfront_engine_index_declined_seeks_total";
+pub const INDEX_UNPACKED_BYTES_TOTAL: &str = "coldfront_engine_index_unpacked_bytes_total";
 pub const INDEX_EVICTIONS_TOTAL: &str = "coldfront_engine_index_evictions_total";
 pub const INDEX_DAMAGED_TOTAL: &str = "coldfront_engine_index_damaged_files_total";
 pub const INDEX_BUILDS_TOTAL: &str = "coldfront_engine_index_builds_total";
@@ -112,6 +113,11 @@ pub const COUNTERS: &[Described] = &[
     (CACHE_ERRORS, &[], "Failures of the disk cache, such as damaged entries"),
     (INDEX_SEEKS_TOTAL, &[], "Lookups that an index on cold rows answered"),
     (INDEX_DECLINED_TOTAL, &[], "Lookups that were left to a scan because an index did not cover their files"),
+    (
+        INDEX_UNPACKED_BYTES_TOTAL,
+        &[],
+        "Bytes of Parquet pages that lookups unpacked; nested columns and the files of other writers count with their stored size",
+    ),
     (INDEX_BUILDS_TOTAL, &[], "Parts of indexes that were built from data files"),
     (INDEX_MERGES_TOTAL, &[], "Parts of indexes that were built by merging other parts"),
     (
@@ -161,6 +167,7 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (CACHE_ERRORS, &[]),
     (INDEX_SEEKS_TOTAL, &[]),
     (INDEX_DECLINED_TOTAL, &[]),
+    (INDEX_UNPACKED_BYTES_TOTAL, &[]),
     (INDEX_EVICTIONS_TOTAL, &[("kind", "run")]),
     (INDEX_EVICTIONS_TOTAL, &[("kind", "copy")]),
     (INDEX_BUILDS_TOTAL, &[]),

@@ -10,7 +10,7 @@ use coldfront_lake::deletes::positions::{self, Positions};
 use coldfront_lake::metadata::{conversions, writable};
 use coldfront_lake::parquet::source::Source;
 use coldfront_lake::parquet::writer::{FileWriter, Format, Written, zstd};
-use coldfront_lake::parquet::{adapt, data_file, recode};
+use coldfront_lake::parquet::{adapt, data_file, piece_sums, recode};
 use coldfront_lake::read::Reader;
 use coldfront_lake::{InArrow, InParquet, LakeError, io, vectors, write};
 use futures::{StreamExt, TryStreamExt};
@@ -141,7 +141,9 @@ impl Rewriter<'_> {
             let copies = current.is_none()
                 && input.deletes.is_empty()
                 && !self.policy.sorts()
-                && self.policy.rewrites_up_to.is_none();
+                && self.policy.rewrites_up_to.is_none()
+                // A copy would keep its large pages.
+                && (!format.has_small_pages || piece_sums::Table::of(opened.metadata()).is_some());
             if copies {
                 sink.copy_or_merge(format, &opened, deletes, at).await?;
                 continue;
@@ -217,8 +219,11 @@ impl Rewriter<'_> {
         let is_ours =
             ["coldfront", "DuckDB"].iter().any(|name| file.created_by().is_some_and(|by| by.starts_with(name)));
         let codec = if is_ours { zstd() } else { codec(first) };
-        let with_schema =
-            |arrow| Format::new(self.metadata, arrow, codec, is_ours).clustered_by(vectors::order(self.metadata));
+        let with_schema = |arrow| {
+            Format::new(self.metadata, arrow, codec, is_ours)
+                .clustered_by(vectors::order(self.metadata))
+                .for_lookups(self.metadata, self.policy.is_indexed)
+        };
         if let Some(arrow) = current {
             return Ok(with_schema(Arc::clone(arrow)));
         }

@@ -187,6 +187,7 @@ mod tests {
 
     fn policy() -> Policy {
         Policy {
+            is_indexed: false,
             limits_rewrites: false,
             keeps_archived_files: false,
             grows_archived_files: false,

@@ -1,4 +1,5 @@
-//! The cache of the lake's files, shared by all instances: blocks in memory and on disk, and parsed metadata in memory.
+//! The cache of the lake's files, shared by all instances: blocks in memory and on disk, and unpacked pages and parsed
+//! metadata in memory.
 //!
 //! Only immutable files are cached, so entries never need validation. A cache that is full, damaged or unavailable costs
 //! time and never causes an error.
@@ -68,8 +69,23 @@ pub struct CacheSettings {
 
 type Parsed = (Arc<dyn Any + Send + Sync>, usize);
 
+/// Blocks and unpacked pages share their memory, so that it goes to whichever the workload uses.
+enum Data {
+    Block(Arc<Block>),
+    Unpacked(Parsed),
+}
+
+impl Data {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Block(block) => block.bytes.len(),
+            Self::Unpacked((_, bytes)) => *bytes,
+        }
+    }
+}
+
 pub struct Cache {
-    blocks: foyer::Cache<Key, Arc<Block>>,
+    blocks: foyer::Cache<Key, Data>,
     /// Metadata has its own share of the memory, so that a large scan does not evict it.
     parsed: foyer::Cache<Key, Parsed>,
     memory_bytes: usize,
@@ -87,7 +103,7 @@ impl Cache {
         let blocks = CacheBuilder::new(3 * quarter).with_shards(4);
         let parsed = CacheBuilder::new(quarter).with_shards(1);
         Self {
-            blocks: blocks.with_weighter(|_, block: &Arc<Block>| ENTRY_BYTES + block.bytes.len()).build(),
+            blocks: blocks.with_weighter(|_, data: &Data| ENTRY_BYTES + data.bytes()).build(),
             parsed: parsed.with_weighter(|_, (_, bytes): &Parsed| ENTRY_BYTES + bytes).build(),
             memory_bytes: 4 * quarter,
             parsed_bytes: quarter.into(),
@@ -121,13 +137,32 @@ impl Cache {
 
     /// Looks a block up in memory.
     pub fn block(&self, key: Key) -> Option<Arc<Block>> {
-        self.blocks.get(&key).map(|entry| entry.value().clone())
+        match self.blocks.get(&key)?.value() {
+            Data::Block(block) => Some(block.clone()),
+            Data::Unpacked(_) => None,
+        }
+    }
+
+    /// Looks up a Parquet page or dictionary that a lookup has unpacked.
+    pub fn unpacked<T: Any + Send + Sync>(&self, key: Key) -> Option<Arc<T>> {
+        match self.blocks.get(&key)?.value() {
+            Data::Unpacked((value, _)) => value.clone().downcast().ok(),
+            Data::Block(_) => None,
+        }
+    }
+
+    /// A page with a huge value is not kept, because it would evict too much.
+    pub fn add_unpacked<T: Any + Send + Sync>(&self, key: Key, value: Arc<T>, bytes: usize) {
+        if bytes <= self.memory_bytes / SHARES {
+            self.blocks.insert(key, Data::Unpacked((value, bytes)));
+            self.report_usage();
+        }
     }
 
     /// Adds a block to memory.
     pub fn add_block(&self, key: Key, bytes: Bytes) -> Arc<Block> {
         let block = Arc::new(Block { bytes, is_verified: AtomicBool::new(false) });
-        self.blocks.insert(key, block.clone());
+        self.blocks.insert(key, Data::Block(block.clone()));
         self.report_usage();
         block
     }

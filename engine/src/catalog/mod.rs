@@ -9,7 +9,8 @@ pub mod problem;
 pub mod table;
 mod table_uuid;
 
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::http::Response;
@@ -46,6 +47,8 @@ pub struct LakeCatalog {
     pub problems: Problems,
     pub heads: Heads,
     bound: ExpectedUuids,
+    /// The tables that had an index in PostgreSQL when they were last written.
+    indexed: Mutex<HashSet<TableRef>>,
 }
 
 impl LakeCatalog {
@@ -66,6 +69,7 @@ impl LakeCatalog {
             heads: Heads::new(if embedded.is_some() { Duration::ZERO } else { head_age }),
             embedded,
             bound: ExpectedUuids::default(),
+            indexed: Mutex::default(),
         });
         tokio::spawn(heads::keep_fresh(Arc::downgrade(&opened)));
         Ok(opened)
@@ -120,6 +124,19 @@ impl LakeCatalog {
     /// Records the expected UUID of each table for subsequent requests.
     pub fn bind(&self, tables: Vec<TableIdentity>) {
         self.bound.tell(tables);
+    }
+
+    pub fn set_indexed(&self, table: TableRef, is_indexed: bool) {
+        let mut indexed = self.indexed.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_indexed {
+            indexed.insert(table);
+        } else {
+            indexed.remove(&table);
+        }
+    }
+
+    pub fn is_indexed(&self, table: &TableRef) -> bool {
+        self.indexed.lock().unwrap_or_else(PoisonError::into_inner).contains(table)
     }
 
     /// Returns an error if `uuid` is not the expected UUID of the table.

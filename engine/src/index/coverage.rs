@@ -8,19 +8,23 @@ use coldfront_core::frame::Failure;
 use coldfront_core::index::Definition;
 use coldfront_core::index::requests::{Build, Coverage};
 use coldfront_core::index::seek::CacheReport;
-use iceberg::spec::TableMetadata;
+use coldfront_lake::parquet::small_pages;
+use iceberg::spec::{FormatVersion, TableMetadata};
 
 use super::base::{Error, Result, lock};
 use super::build::Batches;
 use super::files::run::Run;
 use super::files::segment::Segment;
-use super::registry::View;
+use super::registry::{Table, View};
 use super::source::files::LiveFile;
 use super::source::keys::Layout;
 use super::source::schema::Schema;
 use super::source::state::{State, Version};
 use super::target::{Owner, Target};
 use crate::request::IsCanceled;
+
+/// Unpacking less than this is not worth any advice.
+const LARGE_PAGES_MIN_BYTES: u64 = 32 << 20;
 
 impl Owner<'_> {
     pub fn cover(
@@ -73,6 +77,7 @@ impl Owner<'_> {
         let layout = Layout::new(metadata, &Schema::of(metadata), index).ok().filter(|layout| !layout.is_computed());
         let bounds =
             layout.map(|layout| state.bounds(layout.id, |file| layout.bounds(file)[0].take()).unwrap_or_default());
+        let needs_small_pages = needs_small_pages(&table, metadata, &state);
         let described = Target::new(self.store, table, metadata, index).and_then(|target| {
             // Backends open the filters by name, so a descriptor or a cached block must not hide a missing file.
             let runs = [target.index.runs(), target.index.filters()].concat();
@@ -86,7 +91,7 @@ impl Owner<'_> {
             let (obstacle, uncovered) = (Some(error.to_string()), state.files.iter().map(name_and_rows).collect());
             error.tolerate(&version.objects).map(|()| Coverage { obstacle, uncovered, ..Coverage::default() })
         })?;
-        Ok(Coverage { rows: state.rows, bounds, ..described })
+        Ok(Coverage { rows: state.rows, bounds, needs_small_pages, ..described })
     }
 
     /// Removes the other indexes of a table.
@@ -106,6 +111,15 @@ impl Owner<'_> {
         table.clear();
         self.store.note_more_room();
     }
+}
+
+/// A rewrite pays once lookups have unpacked more from large pages than it would read itself.
+fn needs_small_pages(table: &Table, metadata: &TableMetadata, state: &State) -> bool {
+    let mut unpacked = lock(&table.large_page_bytes);
+    unpacked.retain(|file, _| state.number_of(*file).is_some());
+    unpacked.values().sum::<u64>() >= state.bytes.max(LARGE_PAGES_MIN_BYTES)
+        && small_pages::are_wanted(metadata, true)
+        && metadata.format_version() < FormatVersion::V3
 }
 
 fn name_and_rows(file: &LiveFile) -> (String, u64) {

@@ -13,10 +13,11 @@ use coldfront_core::index::seek::{Values, push_value};
 use coldfront_core::types::ColumnType;
 use futures::future::try_join_all;
 
-use super::base::{self, Id, Result, id_of};
+use super::base::{self, Id, Result, id_of, lock};
 use super::files::copy_reader::CopyReader;
 use super::files::cursor::Cursor;
-use super::source::data_file::{OpenFile, ReadPages};
+use super::source::data_file::OpenFile;
+use super::source::rows::ReadPages;
 use super::source::schema::Field;
 use super::source::state::State;
 use super::source::values::float_list_text;
@@ -158,6 +159,11 @@ impl Projection {
             target.note_fetch(state, &state.files[file], files[&file].footer.row_groups[group].rows.clone());
             values
                 .extend(positions.into_iter().zip(rows).map(|(at, row)| ((file, at), self.project(&row, &all, hits))));
+        }
+        for (number, file) in &files {
+            if let bytes @ 1.. = file.large_page_bytes.load(Relaxed) {
+                *lock(&target.table.large_page_bytes).entry(state.files[*number].id).or_default() += bytes;
+            }
         }
         if target.table.has_all_copies.load(Relaxed) {
             for ((file, position), row) in &values {

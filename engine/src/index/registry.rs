@@ -209,6 +209,8 @@ pub struct Table {
     pub copies: Mutex<BTreeMap<CopyId, Arc<RowCopy>>>,
     /// How many requests have recently decoded pages of each row group.
     pub fetches: Mutex<HashMap<CopyId, u64>>,
+    /// The bytes that lookups have unpacked from the large pages of each data file.
+    pub large_page_bytes: Mutex<HashMap<Id, u64>>,
     /// The copies have taken their share of the disk, so single rows are cached in memory instead.
     pub has_all_copies: AtomicBool,
     pub history: Mutex<History>,

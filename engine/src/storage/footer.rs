@@ -2,18 +2,26 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
 
-use coldfront_lake::parquet::checksum::{self, Checksums};
+use bytes::Bytes;
+use coldfront_core::checksum::parquet::footer_offset;
+use coldfront_lake::parquet::checksum::{self, BLOCK_BYTES, Checksums};
+use coldfront_lake::parquet::piece_sums;
 use coldfront_lake::{LakeError, Result};
 use parquet::basic::{Compression, ConvertedType, Encoding, Type};
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::statistics::Statistics;
 
-use super::Object;
+use super::{Object, blocks_of};
+use crate::cache::Key;
 use crate::duckdb::table_scan::Scalar;
 
 /// The first read takes this much of the end of a file, which usually includes the whole footer.
 const TAIL_BYTES: u64 = 64 << 10;
+/// A lookup first asks a store for this fraction of a file, and at least for the second size. A footer grows with its file.
+const SHORT_TAIL_DIVISOR: u64 = 4096;
+const SHORT_TAIL_MIN_BYTES: u64 = 16 << 10;
 /// A file ends with the length of its footer and a magic number.
 const TRAILER_BYTES: usize = 8;
 
@@ -22,8 +30,16 @@ pub struct Footer {
     pub checksums: Option<Checksums>,
     /// Whether ColdFront has encoded the file, and not only added checksums to one of DuckDB.
     pub is_own: bool,
-    /// The bytes from here on include the footer, and the offset index of our own files.
-    pub start: u64,
+    /// The bytes from here on include the footer.
+    pub(super) start: u64,
+    /// The parent of the keys of pages and other parts of the file. It depends on the footer, because those keys cannot be
+    /// found when the file is evicted.
+    pub version: Key,
+    /// Set for files with small pages.
+    pub pieces: Option<piece_sums::Table>,
+    pub(super) sums_key: Key,
+    /// How many lookups have read parts of each block of a remote file.
+    pub(super) visits: Vec<AtomicU8>,
     /// For each leaf column, the field ID and the name of the top-level column that contains it.
     pub columns: Vec<(Option<i32>, String)>,
     /// This is empty if the footer is not understood here. DuckDB may still be able to read the file.
@@ -49,28 +65,91 @@ pub struct Chunk {
 
 impl Object {
     pub async fn footer(&self, size: u64) -> Result<Arc<Footer>> {
-        let footer = self.cache().get_or_parse(self.key, self.read_footer(size)).await;
+        self.cached_footer(size, false).await
+    }
+
+    /// Like [`Self::footer`], for a caller that may need little else of the last block.
+    pub async fn footer_alone(&self, size: u64) -> Result<Arc<Footer>> {
+        self.cached_footer(size, true).await
+    }
+
+    /// Returns an end of the file that includes the footer.
+    pub async fn footer_bytes(&self, size: u64, footer: &Footer) -> Result<Bytes> {
+        match if footer.checksums.is_some() { self.short_tail(size).await? } else { None } {
+            Some(tail) => Ok(tail),
+            None => self.read_shared(footer.start..size, footer.checksums.as_ref()).await,
+        }
+    }
+
+    async fn cached_footer(&self, size: u64, is_alone: bool) -> Result<Arc<Footer>> {
+        let footer = self.cache().get_or_parse(self.key, self.read_footer(size, is_alone)).await;
         if let Err(LakeError::Damaged { .. }) = footer {
             self.evict(size);
         }
         footer
     }
 
-    async fn read_footer(&self, size: u64) -> Result<(Footer, usize)> {
+    /// Reads the footer of a remote file without its blocks. Returns `None` if that would save little, or if the footer does
+    /// not match a checksum of its own, in which case the blocks decide why.
+    async fn short_tail(&self, size: u64) -> Result<Option<Bytes>> {
+        if self.is_local() || size <= BLOCK_BYTES / 2 {
+            return Ok(None);
+        }
+        let (key, start) = (self.tail_key(), size - (size / SHORT_TAIL_DIVISOR).max(SHORT_TAIL_MIN_BYTES));
+        let cached = match self.cache().block(key) {
+            Some(block) => Some(block.bytes.clone()),
+            None => self.cache().disk.get(key).await,
+        };
+        let mut tail = match &cached {
+            Some(tail) => tail.clone(),
+            None if self.is_cached(blocks_of(&(start..size))).await => return Ok(None),
+            None => self.request(Some(start..size)).await?,
+        };
+        let Some(offset) = footer_offset(size, &tail) else { return Ok(None) };
+        if cached.is_none() && offset < start {
+            if start - offset > BLOCK_BYTES {
+                return Ok(None);
+            }
+            tail = [self.request(Some(offset..start)).await?, tail].concat().into();
+        }
+        if !matches!(checksum::read(&self.url, size, &tail), Ok(Some(_))) {
+            return Ok(None);
+        }
+        // The response may be part of a larger buffer.
+        let tail = Bytes::copy_from_slice(&tail);
+        if cached.is_none() {
+            self.cache().disk.add(key, tail.clone()).await;
+        }
+        Ok(Some(self.cache().add_block(key, tail).bytes.clone()))
+    }
+
+    async fn tail(&self, size: u64) -> Result<Bytes> {
+        let tail = self.read_shared(size.saturating_sub(TAIL_BYTES)..size, None).await?;
+        let needed = checksum::tail_length(size, &tail);
+        if needed > tail.len() as u64 { self.read_shared(size - needed..size, None).await } else { Ok(tail) }
+    }
+
+    async fn read_footer(&self, size: u64, is_alone: bool) -> Result<(Footer, usize)> {
         if size < TRAILER_BYTES as u64 {
             return Err(self.truncated());
         }
-        let mut tail = self.read_bytes(size.saturating_sub(TAIL_BYTES)..size, None).await?;
-        let needed = checksum::tail_length(size, &tail);
-        if needed > tail.len() as u64 {
-            tail = self.read_bytes(size - needed..size, None).await?;
-        }
+        let tail = match if is_alone { self.short_tail(size).await? } else { None } {
+            Some(tail) => tail,
+            None => self.tail(size).await?,
+        };
         let checksums = checksum::read(&self.url, size, &tail)?;
-        let mut footer = Footer { checksums, start: size - needed, ..Footer::default() };
+        let length = footer_offset(size, &tail).map_or(0, |offset| (size - offset) as usize);
+        let version = self.key.child(crc32fast::hash(&tail[tail.len().saturating_sub(length)..]).to_le_bytes());
+        let (start, sums_key) = (size - checksum::tail_length(size, &tail), version.child("sums"));
+        let mut footer = Footer { checksums, start, version, sums_key, ..Footer::default() };
         if let Some(metadata) = decode(&tail) {
             footer.describe(&metadata, size);
         }
+        if footer.pieces.is_some() && !self.is_local() {
+            footer.visits.resize_with(size.div_ceil(BLOCK_BYTES) as usize, AtomicU8::default);
+        }
         let bytes = footer.columns.len() * (64 + footer.row_groups.len() * (size_of::<Chunk>() + 32));
+        let bytes = bytes + footer.visits.len();
         Ok((footer, bytes))
     }
 }
@@ -85,6 +164,7 @@ impl Footer {
     fn describe(&mut self, metadata: &ParquetMetaData, size: u64) {
         let writer = metadata.file_metadata().created_by().unwrap_or_default();
         self.is_own = self.checksums.is_some() && writer.starts_with("coldfront ");
+        self.pieces = piece_sums::Table::of(metadata).filter(|table| self.is_own && table.offset < size);
         let schema = metadata.file_metadata().schema_descr();
         for leaf in 0..schema.num_columns() {
             let root = schema.get_column_root(leaf).get_basic_info();
@@ -94,8 +174,6 @@ impl Footer {
         for group in metadata.row_groups() {
             let chunks: Vec<Chunk> = group.columns().iter().map(|chunk| Chunk::new(chunk, size)).collect();
             self.unsupported = self.unsupported.or_else(|| group.columns().iter().find_map(unsupported_feature));
-            let indexes = group.columns().iter().filter_map(ColumnChunkMetaData::offset_index_offset);
-            self.start = indexes.filter(|_| self.is_own).map(i64::unsigned_abs).fold(self.start, u64::min);
             let start = chunks.iter().map(|chunk| chunk.bytes.start).min().unwrap_or(0);
             let end = chunks.iter().map(|chunk| chunk.bytes.end).max().unwrap_or(0);
             let rows = first_row..first_row.saturating_add(group.num_rows().unsigned_abs());

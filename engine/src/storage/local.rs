@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -31,6 +32,24 @@ pub fn read(url: &str, path: &Path, range: Range<u64>) -> Result<Bytes> {
         Ok(bytes.into())
     };
     read().map_err(|cause| unreadable(url, cause))
+}
+
+pub fn open(url: &str, path: &Path) -> Result<File> {
+    File::open(path).map_err(|cause| unreadable(url, cause))
+}
+
+/// Like [`read`], with a single system call unless the file ends within the range.
+pub fn read_at(url: &str, file: &File, range: Range<u64>) -> Result<Bytes> {
+    let (mut bytes, mut filled) = (vec![0; (range.end - range.start) as usize], 0);
+    while filled < bytes.len() {
+        match file.read_at(&mut bytes[filled..], range.start + filled as u64) {
+            Ok(0) => bytes.truncate(filled),
+            Ok(count) => filled += count,
+            Err(cause) if cause.kind() == io::ErrorKind::Interrupted => {}
+            Err(cause) => return Err(unreadable(url, cause)),
+        }
+    }
+    Ok(bytes.into())
 }
 
 /// Keeps an embedded lake inside its warehouse. Any role that may write its catalog chooses the paths that are opened.

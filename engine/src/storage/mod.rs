@@ -6,6 +6,7 @@ mod file_system;
 mod footer;
 mod local;
 mod object;
+mod open_files;
 mod pieces;
 mod table_io;
 
@@ -43,6 +44,7 @@ pub struct Objects {
     lake: Lake,
     /// Objects that exist only in memory, such as the manifests of uncommitted snapshots.
     held: RwLock<HashMap<String, Bytes>>,
+    open_files: open_files::OpenFiles,
     latency_us: AtomicU64,
 }
 
@@ -56,6 +58,7 @@ impl Objects {
             key,
             lake: lake.clone(),
             held: RwLock::default(),
+            open_files: Default::default(),
             latency_us: 0.into(),
         })
     }

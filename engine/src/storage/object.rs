@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -33,21 +33,13 @@ pub struct Object {
     pub(super) io: TableIo,
     /// The blocks that have been counted as a hit or a miss.
     counted: Mutex<RoaringTreemap>,
-    pub(super) pieces_key: OnceLock<Key>,
     /// Resolving a path takes longer than reading a page, so a statement does it once for each file.
     is_confined: AtomicBool,
 }
 
 impl Object {
     pub(super) fn new(io: TableIo, url: Arc<str>) -> Self {
-        Self {
-            key: io.key.child(&*url),
-            url,
-            io,
-            counted: Mutex::default(),
-            pieces_key: OnceLock::new(),
-            is_confined: false.into(),
-        }
+        Self { key: io.key.child(&*url), url, io, counted: Mutex::default(), is_confined: false.into() }
     }
 
     pub fn is_local(&self) -> bool {
@@ -65,6 +57,22 @@ impl Object {
         checksums: Option<&Checksums>,
         mut output: impl FnMut(&[u8]),
     ) -> Result<()> {
+        self.read_slices(range, checksums, |slice| output(&slice)).await
+    }
+
+    /// Like [`Self::read_bytes`], for a caller that soon drops the result, which may keep its whole block in memory.
+    pub async fn read_shared(&self, range: Range<u64>, checksums: Option<&Checksums>) -> Result<Bytes> {
+        let mut slices = Vec::new();
+        self.read_slices(range, checksums, |slice| slices.push(slice)).await?;
+        Ok(if slices.len() == 1 { slices.remove(0) } else { slices.concat().into() })
+    }
+
+    async fn read_slices(
+        &self,
+        range: Range<u64>,
+        checksums: Option<&Checksums>,
+        mut output: impl FnMut(Bytes),
+    ) -> Result<()> {
         for (index, block) in blocks_of(&range).zip(self.blocks(blocks_of(&range)).await?) {
             let start = index * BLOCK_BYTES;
             let part = range.start.saturating_sub(start) as usize..(range.end - start).min(BLOCK_BYTES) as usize;
@@ -75,7 +83,9 @@ impl Object {
                 }
                 None => Ok(()),
             };
-            let bytes = verified.and_then(|()| block.bytes.get(part).ok_or_else(|| self.truncated()));
+            let bytes = verified.and_then(|()| {
+                block.bytes.get(part).map(|part| block.bytes.slice_ref(part)).ok_or_else(|| self.truncated())
+            });
             output(bytes.inspect_err(|_| self.cache().remove(self.key.block(index)))?);
         }
         Ok(())
@@ -125,6 +135,21 @@ impl Object {
         indexes.all(|index| self.in_memory(index).is_some())
     }
 
+    /// Whether some blocks can be read without a request. Those on disk are loaded into memory.
+    pub(super) async fn is_cached(&self, indexes: Range<u64>) -> bool {
+        for index in indexes {
+            if self.cached(index).await.is_none() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns the key of a remote file's footer, if that was read without its block.
+    pub(super) fn tail_key(&self) -> Key {
+        self.key.child("tail")
+    }
+
     /// Returns the key under which an index caches where the file's pages are.
     pub fn structure_key(&self) -> Key {
         self.key.child("pages")
@@ -134,6 +159,8 @@ impl Object {
     pub fn evict(&self, size: u64) {
         self.cache().remove(self.key);
         self.cache().remove(self.structure_key());
+        self.cache().remove(self.tail_key());
+        self.io.objects.open_files.close(self.key);
         (0..=size / BLOCK_BYTES).for_each(|index| self.cache().remove(self.key.block(index)));
     }
 
@@ -194,28 +221,61 @@ impl Object {
 
     fn count_hit(&self, index: u64, tier: &'static str) {
         if self.counted.lock().unwrap_or_else(PoisonError::into_inner).insert(index) {
-            self.io.counters.cache_hits.fetch_add(1, Relaxed);
-            counter!(names::CACHE_HITS, "tier" => tier).increment(1);
+            self.count_part_hit(tier);
         }
     }
 
-    pub(super) async fn request(&self, range: Option<Range<u64>>) -> Result<Bytes> {
-        let objects = &self.io.objects;
-        let url = object_url::resolve(&objects.lake, &self.url);
+    /// Counts a hit on a block, or on a page that is cached apart from its block.
+    pub fn count_part_hit(&self, tier: &'static str) {
+        self.io.counters.cache_hits.fetch_add(1, Relaxed);
+        counter!(names::CACHE_HITS, "tier" => tier).increment(1);
+    }
+
+    /// Returns the location of the file, once it is known to be within the warehouse.
+    fn confined_url(&self) -> Result<String> {
+        let url = object_url::resolve(&self.io.objects.lake, &self.url);
         if !self.is_confined.load(Relaxed) {
-            local::confine(&objects.lake, &url)?;
+            local::confine(&self.io.objects.lake, &url)?;
             self.is_confined.store(true, Relaxed);
         }
+        Ok(url.to_string())
+    }
+
+    pub(super) async fn request(&self, range: Option<Range<u64>>) -> Result<Bytes> {
+        let (url, stores) = (self.confined_url()?, &self.io.objects.stores);
+        self.measured(async {
+            match (local::path(&url), range) {
+                (Some(path), range) => local::read(&url, path, range.unwrap_or(0..u64::MAX)),
+                (None, Some(range)) => stores.get_range(&self.url, range).await,
+                (None, None) => stores.get(&self.url).await,
+            }
+        })
+        .await
+    }
+
+    /// Like [`Self::request`], but a local file stays open for the next one.
+    pub(super) async fn request_part(&self, range: Range<u64>) -> Result<Bytes> {
+        let objects = &self.io.objects;
+        let file = match objects.open_files.get(self.key) {
+            Some(file) => file,
+            None => {
+                let url = self.confined_url()?;
+                let Some(path) = local::path(&url) else { return self.request(Some(range)).await };
+                let file = Arc::new(local::open(&url, path)?);
+                objects.open_files.keep(self.key, &file, &objects.runtime);
+                file
+            }
+        };
+        self.measured(async { local::read_at(&self.url, &file, range) }).await
+    }
+
+    async fn measured(&self, request: impl Future<Output = Result<Bytes>>) -> Result<Bytes> {
         self.io.counters.requests.fetch_add(1, Relaxed);
         counter!(names::STORE_READS).increment(1);
         let began = Instant::now();
-        let bytes = match (local::path(&url), range) {
-            (Some(path), range) => local::read(&url, path, range.unwrap_or(0..u64::MAX)),
-            (None, Some(range)) => objects.stores.get_range(&self.url, range).await,
-            (None, None) => objects.stores.get(&self.url).await,
-        }?;
+        let bytes = request.await?;
         if bytes.len() as u64 <= 2 * BLOCK_BYTES {
-            objects.note_latency(began.elapsed());
+            self.io.objects.note_latency(began.elapsed());
         }
         counter!(names::STORE_READ_BYTES).increment(bytes.len() as u64);
         counter!(names::CACHE_MISSES).increment((bytes.len() as u64).div_ceil(BLOCK_BYTES));

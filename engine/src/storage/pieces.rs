@@ -1,61 +1,226 @@
-//! Reads a few kilobytes of a local file without the rest of their block.
+//! Reads a few kilobytes of a file without the rest of their block.
 //!
-//! A file has one checksum for each block, so a lookup would read a whole block for each column of each row once the table
-//! has outgrown the cache. The first read of a block therefore leaves the checksums of its *pieces*, which take a thousandth
-//! of its memory. The kernel caches the bytes.
+//! A file's checksums cover whole blocks, so a lookup would read a block for each column of each row. Files with small pages
+//! therefore also have [the checksums of their pieces](piece_sums). For any other local file, the first read of a block
+//! leaves those checksums in the cache, where they take a thousandth of its memory. The kernel caches the bytes.
+//!
+//! A piece that does not match is read again with its block, whose checksum decides whether the file is damaged.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use coldfront_lake::Result;
-use coldfront_lake::parquet::checksum::{BLOCK_BYTES, Checksums};
+use coldfront_lake::parquet::checksum::BLOCK_BYTES;
+use coldfront_lake::parquet::piece_sums::{self, PIECE_BYTES, SUM_BYTES};
+use futures::future::{try_join, try_join_all};
 
+use super::Footer;
 use super::object::{Object, blocks_of};
 use crate::cache::Key;
 
-const PIECE_BYTES: u64 = 4096;
 const PIECES: u64 = BLOCK_BYTES / PIECE_BYTES;
+/// The stored checksums are read and cached in sections of this many, which cover 8 MiB.
+const SECTION_PIECES: u64 = 2048;
+/// Ranges of a remote file share a request if they are at most this far apart.
+const REMOTE_GAP_BYTES: u64 = 2 * PIECE_BYTES;
+/// A remote block is read as a whole once this many earlier reads have wanted parts of it, or if one read would need more
+/// than this many requests for it. Each request costs far more time than its bytes.
+const VISITS_MAX: u8 = 4;
+const BLOCK_REQUESTS_MAX: usize = 8;
 
-struct PieceSums(Vec<u32>);
+struct LearnedSums(Vec<u32>);
+struct StoredSums(Vec<u8>);
+
+/// Joins the ranges that are close to each other. The result is in order.
+fn spans_of(ranges: &[Range<u64>], gap: u64) -> Vec<Range<u64>> {
+    let mut spans = ranges.to_vec();
+    spans.sort_unstable_by_key(|range| range.start);
+    spans.dedup_by(|next, last| {
+        let is_near = next.start <= last.end + gap;
+        last.end = if is_near { last.end.max(next.end) } else { last.end };
+        is_near
+    });
+    spans
+}
+
+fn pieces_of(range: &Range<u64>) -> Range<u64> {
+    range.start / PIECE_BYTES..range.end.div_ceil(PIECE_BYTES)
+}
+
+/// Returns the part of some consecutive pieces that was asked for.
+fn trim(pieces: &Bytes, range: &Range<u64>) -> Option<Bytes> {
+    let start = (range.start % PIECE_BYTES) as usize;
+    let end = start + (range.end - range.start) as usize;
+    (end <= pieces.len()).then(|| pieces.slice(start..end))
+}
+
+impl Footer {
+    /// Records a read of a remote file, and returns for each of its spans whether to read whole blocks.
+    fn visit(&self, spans: &[Range<u64>]) -> Vec<bool> {
+        let mut requests: HashMap<u64, usize> = HashMap::new();
+        spans.iter().for_each(|span| *requests.entry(span.start / BLOCK_BYTES).or_default() += 1);
+        requests.retain(|block, requests| {
+            let Some(visits) = self.visits.get(*block as usize) else { return true };
+            let is_popular = visits.fetch_add(1, Relaxed) >= VISITS_MAX || *requests > BLOCK_REQUESTS_MAX;
+            if is_popular {
+                visits.store(0, Relaxed);
+            }
+            is_popular
+        });
+        let is_long = |span: &Range<u64>| span.end - span.start >= BLOCK_BYTES;
+        spans.iter().map(|span| is_long(span) || requests.contains_key(&(span.start / BLOCK_BYTES))).collect()
+    }
+}
 
 impl Object {
-    /// Like [`Self::read_bytes`], for a range whose neighbors will probably not be read.
-    pub async fn read_page(&self, range: Range<u64>, checksums: Option<&Checksums>) -> Result<Bytes> {
-        let is_short = range.end.saturating_sub(range.start) < BLOCK_BYTES;
-        if !(is_short && checksums.is_some() && self.is_local()) || self.is_in_memory(blocks_of(&range)) {
-            return self.read_bytes(range, checksums).await;
+    /// Reads and verifies some ranges whose neighbors will probably not be read. All requests are sent at once.
+    pub async fn read_ranges(&self, ranges: &[Range<u64>], footer: &Footer) -> Result<Vec<Bytes>> {
+        let spans = spans_of(ranges, if self.is_local() { 0 } else { REMOTE_GAP_BYTES });
+        let read = if self.is_local() {
+            // A local read does not wait for anything that another could overlap.
+            let mut read = Vec::with_capacity(spans.len());
+            for span in &spans {
+                read.push(self.read_local(span.clone(), footer).await?);
+            }
+            read
+        } else {
+            let reads = spans.iter().zip(footer.visit(&spans));
+            try_join_all(reads.map(|(span, wants_blocks)| self.read_remote(span.clone(), footer, wants_blocks))).await?
+        };
+        let part = |range: &Range<u64>| {
+            let at = spans.partition_point(|span| span.start <= range.start) - 1;
+            read[at].slice((range.start - spans[at].start) as usize..(range.end - spans[at].start) as usize)
+        };
+        Ok(ranges.iter().map(part).collect())
+    }
+
+    async fn read_local(&self, range: Range<u64>, footer: &Footer) -> Result<Bytes> {
+        let checksums = footer.checksums.as_ref();
+        if checksums.is_none() || self.is_in_memory(blocks_of(&range)) {
+            return self.read_shared(range, checksums).await;
         }
-        if let Some(bytes) = self.read_pieces(&range).await? {
+        let may_learn = footer.pieces.is_none() && range.end - range.start < BLOCK_BYTES;
+        let verified = match &footer.pieces {
+            Some(table) => self.read_with_table(&range, footer, table, true).await?,
+            None if may_learn => self.read_with_learned(&range, footer).await?,
+            None => None,
+        };
+        if let Some(bytes) = verified {
             return Ok(bytes);
         }
-        // This also reports the damage if a piece has not matched.
-        let bytes = self.read_bytes(range.clone(), checksums).await?;
-        for index in blocks_of(&range) {
+        let bytes = self.read_shared(range.clone(), checksums).await?;
+        for index in blocks_of(&range).filter(|_| may_learn) {
             let verified = self.verified_block(index);
             let sums = verified.map(|block| block.chunks(PIECE_BYTES as usize).map(crc32fast::hash).collect());
             if let Some(sums) = sums {
-                self.cache().add_parsed(self.sums_key(index), PieceSums(sums), PIECES as usize * size_of::<u32>());
+                self.cache().add_parsed(footer.sums_key.block(index), LearnedSums(sums), (PIECES * SUM_BYTES) as usize);
             }
         }
         Ok(bytes)
     }
 
-    fn sums_key(&self, block: u64) -> Key {
-        self.pieces_key.get_or_init(|| self.key.child("pieces")).block(block)
+    async fn read_remote(&self, range: Range<u64>, footer: &Footer, wants_blocks: bool) -> Result<Bytes> {
+        if let Some(table) = &footer.pieces
+            && !self.is_cached(blocks_of(&range)).await
+            && let Some(bytes) = self.read_with_table(&range, footer, table, !wants_blocks).await?
+        {
+            return Ok(bytes);
+        }
+        self.read_shared(range, footer.checksums.as_ref()).await
     }
 
     /// Returns `None` unless the checksums of the range are known, and match.
-    async fn read_pieces(&self, range: &Range<u64>) -> Result<Option<Bytes>> {
-        let (blocks, first) = (blocks_of(range), range.start / PIECE_BYTES);
-        let known = blocks.clone().map(|index| self.cache().parsed::<PieceSums>(self.sums_key(index)));
+    async fn read_with_learned(&self, range: &Range<u64>, footer: &Footer) -> Result<Option<Bytes>> {
+        let (blocks, pieces) = (blocks_of(range), pieces_of(range));
+        let known = blocks.clone().map(|index| self.cache().parsed::<LearnedSums>(footer.sums_key.block(index)));
         let Some(known) = known.collect::<Option<Vec<Arc<_>>>>() else { return Ok(None) };
-        let bytes = self.request(Some(first * PIECE_BYTES..range.end.next_multiple_of(PIECE_BYTES))).await?;
-        let is_intact = bytes.chunks(PIECE_BYTES as usize).zip(first..).all(|(piece, number)| {
+        let bytes = self.request_part(pieces.start * PIECE_BYTES..pieces.end * PIECE_BYTES).await?;
+        let is_intact = bytes.chunks(PIECE_BYTES as usize).zip(pieces).all(|(piece, number)| {
             let sums = &known[(number / PIECES - blocks.start) as usize].0;
             sums.get((number % PIECES) as usize) == Some(&crc32fast::hash(piece))
         });
-        let wanted = (range.start - first * PIECE_BYTES) as usize..(range.end - first * PIECE_BYTES) as usize;
-        Ok((is_intact && wanted.end <= bytes.len()).then(|| bytes.slice(wanted)))
+        Ok(trim(&bytes, range).filter(|_| is_intact))
+    }
+
+    /// Returns `None` if a piece does not match, or if the disk cache lacks the range and no request may be sent.
+    async fn read_with_table(
+        &self,
+        range: &Range<u64>,
+        footer: &Footer,
+        table: &piece_sums::Table,
+        may_request: bool,
+    ) -> Result<Option<Bytes>> {
+        let pieces = pieces_of(range);
+        let wanted = pieces.start * PIECE_BYTES..table.offset.min(pieces.end * PIECE_BYTES);
+        let key = (!self.is_local()).then(|| footer.version.child(format!("{wanted:?}")));
+        let cached = self.part_on_disk(key).await;
+        if range.is_empty() || range.end > table.offset || (cached.is_none() && !may_request) {
+            return Ok(None);
+        }
+        let sections = pieces.start / SECTION_PIECES..pieces.end.div_ceil(SECTION_PIECES);
+        let sums = try_join_all(sections.clone().map(|section| self.stored_sums(footer, table, section)));
+        let (bytes, sums) = try_join(self.part(key, cached, wanted), sums).await?;
+        let is_intact = bytes.chunks(PIECE_BYTES as usize).zip(pieces).all(|(piece, number)| {
+            let (stored, _) = sums[(number / SECTION_PIECES - sections.start) as usize].0.as_chunks();
+            stored.get((number % SECTION_PIECES) as usize) == Some(&table.sum(piece))
+        });
+        let verified = trim(&bytes, range).filter(|_| is_intact);
+        if verified.is_none() {
+            // The damage would otherwise outlast the repair of the file.
+            let keys = sections.map(|section| footer.sums_key.block(section)).chain(key);
+            keys.for_each(|key| self.cache().remove(key));
+        }
+        Ok(verified)
+    }
+
+    async fn stored_sums(&self, footer: &Footer, table: &piece_sums::Table, section: u64) -> Result<Arc<StoredSums>> {
+        let (key, start) = (footer.sums_key.block(section), table.offset + section * SECTION_PIECES * SUM_BYTES);
+        let load = async {
+            let disk_key = (!self.is_local()).then_some(key);
+            let range = start..table.bytes().end.min(start + SECTION_PIECES * SUM_BYTES);
+            let bytes = self.part(disk_key, self.part_on_disk(disk_key).await, range).await?;
+            Ok((StoredSums(bytes.to_vec()), bytes.len()))
+        };
+        self.cache().get_or_parse(key, load).await
+    }
+
+    async fn part_on_disk(&self, key: Option<Key>) -> Option<Bytes> {
+        self.cache().disk.get(key?).await.inspect(|_| self.count_part_hit("disk"))
+    }
+
+    /// Requests a range unless it was cached. The disk cache keeps it if it has a key.
+    async fn part(&self, key: Option<Key>, cached: Option<Bytes>, range: Range<u64>) -> Result<Bytes> {
+        if let Some(bytes) = cached {
+            return Ok(bytes);
+        }
+        let bytes = self.request_part(range).await?;
+        if let Some(key) = key {
+            self.cache().disk.add(key, Bytes::copy_from_slice(&bytes)).await;
+        }
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn near_ranges_are_joined() {
+        assert_eq!(spans_of(&[50..60, 0..10, 12..20, 2..4, 23..30], 2), [0..20, 23..30, 50..60]);
+    }
+
+    #[test]
+    fn a_block_is_read_whole_if_it_is_wanted_often_or_in_many_places() {
+        let footer = Footer { visits: Vec::from_iter((0..2).map(|_| 0.into())), ..Footer::default() };
+        let places = |block: u64, count: u64| {
+            Vec::from_iter((0..count).map(|at| block * BLOCK_BYTES + at * 20_000).map(|start| start..start + 100))
+        };
+        let visits = Vec::from_iter((0..6).map(|_| footer.visit(&places(0, 8))[7]));
+        assert_eq!(visits, [false, false, false, false, true, false]);
+        assert_eq!(footer.visit(&[places(0, 1), places(1, 9)].concat()), [&[false][..], &[true; 9]].concat());
     }
 }

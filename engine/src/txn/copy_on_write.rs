@@ -35,7 +35,7 @@ impl LakeTransaction {
         let change = objects.wait(is_canceled, async {
             let paths =
                 view::lacking_defaults(&reader, &metadata).await?.iter().map(|file| file.path.clone()).collect();
-            copy_on_write::rewrite(&reader, &metadata, paths, self.write_options()).await
+            copy_on_write::rewrite(&reader, &metadata, paths, self.write_options(table)).await
         })?;
         if !change.removed.is_empty() {
             self.change_files(table, change, is_canceled)?;
@@ -50,7 +50,7 @@ impl LakeTransaction {
         }
         let (metadata, objects) = (self.table(table, is_canceled)?, self.instance.objects.clone());
         let reader = Reader::uncached(self.staging.io(table, &metadata, None));
-        let rewrite = copy_on_write::rewrite(&reader, &metadata, self.files_to_copy(table), self.write_options());
+        let rewrite = copy_on_write::rewrite(&reader, &metadata, self.files_to_copy(table), self.write_options(table));
         match objects.wait(is_canceled, async { Ok(rewrite.await) })? {
             Ok(change) if change.removed.is_empty() => Ok(()),
             Ok(change) => self.change_files(table, change, is_canceled),

@@ -107,7 +107,7 @@ impl LakeTransaction {
         };
         let columns = columns.iter().map(spelling).collect::<Result<_, _>>()?;
         let objects = self.instance.objects.clone();
-        let mut options = self.write_options();
+        let mut options = self.write_options(table);
         if origin.is_rewrite {
             // The table may not fit on the local disk. Its rows arrive file by file, so they need no regrouping, except
             // for a vector index.
@@ -120,10 +120,11 @@ impl LakeTransaction {
         Ok(DataWriter { writer: writer.map_err(|error| objects.failure(&error))?, objects, metadata, columns })
     }
 
-    pub(super) fn write_options(&self) -> Options {
+    pub(super) fn write_options(&self, table: &TableRef) -> Options {
         let limits = &self.instance.limits;
         let mut options = Options { spill_directory: Some(limits.spill_dir.clone()), ..Options::default() };
         options.memory_bytes = options.memory_bytes.min((limits.memory_limit_mb << 20) as usize / MEMORY_FRACTION);
+        options.is_indexed = self.instance.catalog().is_some_and(|catalog| catalog.is_indexed(table));
         options
     }
 

@@ -74,6 +74,19 @@ fn pages_and_copies_agree_with_the_scan() {
 }
 
 #[test]
+fn small_pages_agree_with_the_scan() {
+    let (mut table, select) = all_types();
+    set(&mut table, "coldfront.parquet.small-pages", "true");
+    for (delta_encoding, rows) in [("true", 12_000), ("false", 5000)] {
+        set(&mut table, "coldfront.parquet.delta-encoding", delta_encoding);
+        table.insert(&format!("SELECT {select} FROM range({rows}) AS r (n)"));
+    }
+    let keys = Vec::from_iter((0..8190).step_by(97).chain(8190..8195).chain([11_999]));
+    let reply = table.check(&points(keys.clone()), &format!("WHERE k IN {keys:?}"));
+    assert_eq!(reply.rows_from_pages as usize, keys.len() + keys.iter().filter(|key| **key < 5000).count());
+}
+
+#[test]
 fn entries_have_the_order_and_the_values_of_the_scan() {
     let (mut table, select) = all_types();
     table.insert(&format!("SELECT {select} FROM range(60) AS r (n)"));

@@ -4,8 +4,9 @@
 CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH reports AS MATERIALIZED (SELECT * FROM coldfront._index_reports(p_wait))
     SELECT 'warning', format('index %I of %I.%I %s', i.index_name, i.schema_name, i.table_name, f.problem), f.remedy
-      FROM coldfront._index_reports(p_wait) AS i,
+      FROM reports AS i,
            jsonb_to_record(i.report) AS r (state text, percent_covered numeric, last_used bigint, reason text,
                                            lacks_space boolean, evictions bigint, damaged_files bigint,
                                            omits_searches boolean),
@@ -30,7 +31,16 @@ CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
                                   concat_ws(' ', comment, '(hot rows only)'))
                       FROM obj_description(i.indexrelid, 'pg_class') AS comment
                      WHERE (r.state = 'unsupported' OR r.omits_searches)
-                       AND coalesce(comment, '') NOT ILIKE '%hot rows only%') AS f (problem, remedy);
+                       AND coalesce(comment, '') NOT ILIKE '%hot rows only%') AS f (problem, remedy)
+    UNION ALL
+    SELECT DISTINCT 'warning',
+           format('lookups in %I.%I are slow, because some of its data files have large pages; a rewrite makes them '
+                  'small, and the old files stay for the recovery window', schema_name, table_name),
+           format('coldfront-compactor run --table %s --rewrite-all',
+                  coldfront._shell_quote(format('%I.%I', schema_name, table_name)))
+      FROM reports JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
+     WHERE (report -> 'needs_small_pages')::boolean AND (coldfront._table(v)).kind <> 'read_only'
+       AND NOT pg_is_in_recovery();
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._would_cover(p_index oid) RETURNS boolean

@@ -89,7 +89,10 @@ BEGIN
     RETURN jsonb_build_object(
         'layout', coldfront._dumped_layout(p_entry.foreign_table),
         'properties',
-        coldfront._portable_properties(coldfront._describe_lake_table(p_entry.iceberg_table) -> 'properties'));
+        -- A restore writes the rows before it creates the indexes, for which their files need small pages.
+        CASE WHEN EXISTS (SELECT FROM pg_index WHERE indrelid = (coldfront._table(p_entry)).real_table)
+             THEN jsonb '{"coldfront.parquet.small-pages": "true"}' ELSE '{}' END
+        || coldfront._portable_properties(coldfront._describe_lake_table(p_entry.iceberg_table) -> 'properties'));
 EXCEPTION WHEN OTHERS THEN
     RAISE WARNING 'coldfront: could not dump the partitioning and sort order of %: %',
         coldfront._view_of(p_entry), SQLERRM;

@@ -14,10 +14,10 @@ use super::{
     table_source::{newest, seen},
 };
 use crate::{
-    catalog::{embedded, table_uuid},
+    catalog::{embedded, registry, table::Table, table_uuid},
     error::Result,
     gucs,
-    pg::{catalog, xact},
+    pg::{catalog, handles::OpenRel, xact},
 };
 
 impl Session {
@@ -31,11 +31,15 @@ impl Session {
     /// Like [`Self::send_context`], for writes and raw SQL. With a REST catalog, they use the latest state at every
     /// isolation level, unless the transaction has read the table before.
     pub fn send_write_context(&mut self, scope: Scope, sql: &str) -> Result<()> {
-        if embedded::is_used() {
-            self.send_context(scope, sql)
-        } else {
-            self.send_latest_context(&lake_names::tables(sql))
-        }
+        let context = write_context(scope, sql)?;
+        self.connection()?.tell(Kind::TableContext, &context)
+    }
+
+    /// Like [`Self::send_write_context`], for a request that may write data files of a table.
+    pub fn send_file_context(&mut self, table: &TableRef) -> Result<()> {
+        let written = Some((table.clone(), is_indexed(table)));
+        let context = TableContext { written, ..write_context(Scope::Write, &table.to_string())? };
+        self.connection()?.tell(Kind::TableContext, &context)
     }
 
     /// Makes the engine use the latest state, regardless of the transaction's snapshot. Commits are validated against
@@ -49,11 +53,7 @@ impl Session {
         tables: &[TableRef],
         location: fn(&TableRef) -> Result<Option<Source>>,
     ) -> Result<()> {
-        let mut context = TableContext { refresh_heads: take_refresh(), ..TableContext::default() };
-        for table in tables {
-            context.places.extend(location(table)?.map(|metadata| MetadataLocation { table: table.clone(), metadata }));
-            context.bound.push(TableIdentity { table: table.clone(), uuid: table_uuid::uuid(table) });
-        }
+        let context = table_context(tables, location)?;
         self.connection()?.tell(Kind::TableContext, &context)
     }
 
@@ -64,6 +64,32 @@ impl Session {
             source => self.stats_at(table, source, None),
         }
     }
+}
+
+fn table_context(tables: &[TableRef], location: fn(&TableRef) -> Result<Option<Source>>) -> Result<TableContext> {
+    let mut context = TableContext { refresh_heads: take_refresh(), ..TableContext::default() };
+    for table in tables {
+        context.places.extend(location(table)?.map(|metadata| MetadataLocation { table: table.clone(), metadata }));
+        context.bound.push(TableIdentity { table: table.clone(), uuid: table_uuid::uuid(table) });
+    }
+    Ok(context)
+}
+
+fn write_context(scope: Scope, sql: &str) -> Result<TableContext> {
+    let is_newest = !embedded::is_used() || (scope == Scope::Write && !xact::uses_transaction_snapshot());
+    table_context(&lake_names::tables(sql), if is_newest { newest } else { seen })
+}
+
+/// The answer affects only speed, so it needs no lock, and may still count an index that was dropped before the last VACUUM.
+fn is_indexed(table: &TableRef) -> bool {
+    let reference = table.to_string();
+    let Some(entry) = registry::entry(|entry| entry.iceberg_table == reference) else { return false };
+    // The relation itself is asked if it can have indexes, because one that is being converted has no real table yet.
+    let table = match catalog::relation_kind(entry.view()) {
+        b'r' | b'p' => Some(entry.view()),
+        _ => Table::describe(entry, None).real_table,
+    };
+    table.and_then(OpenRel::without_lock).is_some_and(|opened| opened.get().class().relhasindex)
 }
 
 thread_local! {

@@ -35,7 +35,7 @@ pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) 
     }
     session::with(|s| {
         s.refuse_doomed()?;
-        s.send_write_context(Scope::Write, &table.to_string())?;
+        s.send_file_context(table)?;
         let request = write::Write { table: table.clone(), actions };
         let response = s.write_call(|c| c.call(Kind::Write, Kind::Done, &request, Interrupts::Serve))?;
         s.txn.writes += 1;
@@ -64,7 +64,7 @@ pub fn stage_from(table: &TableRef, rows: Rows, origin: Origin) -> Result<Vec<St
     copy_guard::require_writer(table)?;
     let files: Vec<String> = session::with(|s| {
         s.refuse_doomed()?;
-        s.send_write_context(Scope::Write, &table.to_string())?;
+        s.send_file_context(table)?;
         s.txn.last_staged_input = s.txn.last_staged_input.max(rows.input);
         let request = Stage { table: table.clone(), rows, origin };
         decode(&s.write_call(|c| c.call(Kind::Stage, Kind::Done, &request, Interrupts::Serve))?)

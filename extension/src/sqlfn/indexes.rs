@@ -103,6 +103,7 @@ fn report(index: Oid, build: Build) -> Result<Value> {
         "reason": all.iter().find_map(|it| it.obstacle.as_ref()),
         "lacks_space": all.iter().any(|it| it.lacks_space),
         "omits_searches": table.variants(index).any(|it| it.omits_searches),
+        "needs_small_pages": all.iter().any(|it| it.needs_small_pages),
         "evictions": sum(|it| it.evictions),
         "damaged_files": sum(|it| it.damaged_files),
     }))

@@ -339,6 +339,9 @@ pub struct TableContext {
     /// From now on, no request may be served from table metadata that was cached before (`coldfront.head_refresh_ms`).
     #[serde(default)]
     pub refresh_heads: bool,
+    /// The table that the request writes, and whether it has an index, which decides the size of its Parquet pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written: Option<(TableRef, bool)>,
 }
 
 /// The expected identity of a relation's Iceberg table.

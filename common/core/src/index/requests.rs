@@ -65,6 +65,9 @@ pub struct Coverage {
     /// Since the engine started.
     pub evictions: u64,
     pub damaged_files: u64,
+    /// Lookups have spent so much on the large pages of some files that rewriting the table would pay.
+    #[serde(default)]
+    pub needs_small_pages: bool,
     /// No key whose first value is not NULL lies outside of this range, as in [`super::seek::Range`]. It comes from the
     /// manifests, so it needs no run.
     pub bounds: Option<(Vec<u8>, Vec<u8>)>,

@@ -60,7 +60,7 @@ pub fn slice_bytes(batch: &RecordBatch) -> usize {
     batch.columns().iter().map(array_bytes).sum()
 }
 
-fn array_bytes(array: &ArrayRef) -> usize {
+pub(super) fn array_bytes(array: &ArrayRef) -> usize {
     // Arrow counts all elements of the list from which a slice was taken.
     let Some(list) = array.as_list_opt::<i32>() else { return array.to_data().get_slice_memory_size().unwrap_or(0) };
     let (first, end) = (list.offsets()[0] as usize, list.offsets()[list.len()] as usize);

@@ -11,6 +11,7 @@ use coldfront_core::checksum::parquet::{Blocks, KEY, TRAILER_BYTES, footer_offse
 use memchr::memmem;
 use parquet::file::metadata::KeyValue;
 
+use super::piece_sums::Pieces;
 use crate::error::{LakeError, Result};
 use crate::io::{ObjectIo, Upload};
 
@@ -20,18 +21,23 @@ const NO_FOOTER: &str = "it has no valid footer";
 
 /// Buffers the output of a Parquet writer and computes its checksums.
 ///
-/// Flush the writer after its last row group, add [`Sink::entry`] to its metadata, finish it, and call [`Sink::seal`].
+/// Flush the writer after its last row group, add [`Sink::entries`] to its metadata, finish it, and call [`Sink::seal`].
 #[derive(Default)]
 pub(crate) struct Sink {
     buffer: Vec<u8>,
     blocks: Blocks,
     /// The blocks up to the end of the last row group.
     data: Blocks,
+    /// Set if the file gets a table of [its pieces](super::piece_sums).
+    pieces: Option<Pieces>,
+    /// The pieces up to the end of the last row group.
+    data_pieces: Option<Pieces>,
 }
 
 impl Write for Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.blocks.update(bytes);
+        self.pieces.iter_mut().for_each(|pieces| pieces.update(bytes));
         self.buffer.extend_from_slice(bytes);
         Ok(bytes.len())
     }
@@ -42,6 +48,10 @@ impl Write for Sink {
 }
 
 impl Sink {
+    pub fn new(has_piece_sums: bool) -> Self {
+        Self { pieces: has_piece_sums.then(Pieces::default), ..Self::default() }
+    }
+
     /// Takes the bytes that were written since the last call.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.buffer)
@@ -51,30 +61,38 @@ impl Sink {
         self.blocks.length
     }
 
-    /// Returns a provisional entry for the footer.
-    pub fn entry(&mut self, url: &str) -> KeyValue {
-        self.data = self.blocks.clone();
-        KeyValue::new(KEY.to_owned(), self.data.entry(url))
+    /// Returns provisional entries for the footer.
+    pub fn entries(&mut self, url: &str) -> Vec<KeyValue> {
+        (self.data, self.data_pieces) = (self.blocks.clone(), self.pieces.take());
+        let pieces = self.data_pieces.iter().map(|_| Pieces::provisional_entry());
+        pieces.chain([KeyValue::new(KEY.to_owned(), self.data.entry(url))]).collect()
     }
 
-    /// Extends the entry to the offset index, which the Parquet library writes in one step with the footer.
-    fn cover_index(&mut self, url: &str, start: usize) -> Option<()> {
-        let index = self.buffer.len().checked_sub((self.blocks.length - self.data.length) as usize)?..start;
+    /// Extends the entries to the offset index, which the Parquet library writes in one step with the footer, and inserts
+    /// the table of pieces. Returns the new position of the footer.
+    fn cover_index(&mut self, url: &str, mut start: usize) -> Option<usize> {
+        let index = self.buffer.len().checked_sub((self.blocks.length - self.data.length) as usize)?;
+        if let Some(mut pieces) = self.data_pieces.take() {
+            pieces.update(self.buffer.get(index..start)?);
+            let table = pieces.finish(&mut self.buffer[start..])?;
+            self.buffer.splice(start..start, table.iter().copied());
+            start += table.len();
+        }
         self.blocks = self.data.clone();
-        self.blocks.update(self.buffer.get(index)?);
+        self.blocks.update(self.buffer.get(index..start)?);
         let [old, new] = [&self.data, &self.blocks].map(|blocks| thrift_string(&blocks.entry(url)));
         let at = start + memmem::rfind(&self.buffer[start..], &old)?;
         self.buffer.splice(at..at + old.len(), new);
         let trailer = self.buffer.len() - TRAILER_BYTES;
         *self.buffer[trailer..].first_chunk_mut()? = u32::try_from(trailer - start).ok()?.to_le_bytes();
         self.blocks.update(&self.buffer[start..]);
-        Some(())
+        Some(start)
     }
 
     /// Fills in the footer's checksum. Returns `None` if the result would not pass verification.
     pub fn seal(&mut self, url: &str) -> Option<()> {
         let start = footer_offset(self.buffer.len() as u64, &self.buffer)? as usize;
-        self.cover_index(url, start)?;
+        let start = self.cover_index(url, start)?;
         let footer = &mut self.buffer[start..];
         seal_footer(footer)?;
         read(url, self.blocks.length, footer).ok()?.map(drop)
@@ -210,7 +228,7 @@ mod tests {
         for index_bytes in [1, BLOCK_BYTES, 20 * BLOCK_BYTES] {
             let mut sink = Sink::default();
             sink.write_all(b"data").unwrap();
-            let footer = [thrift_string(&sink.entry(URL).value.unwrap()), CREATED_BY.into()].concat();
+            let footer = [thrift_string(&sink.entries(URL).remove(0).value.unwrap()), CREATED_BY.into()].concat();
             let length = (footer.len() as u32).to_le_bytes();
             sink.write_all(&[&vec![7; index_bytes as usize][..], &footer, &length, b"PAR1"].concat()).unwrap();
             sink.seal(URL).unwrap();

@@ -26,6 +26,7 @@ use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
 
 use super::checksum::{CREATED_BY, Sink};
 use super::row_group::RowGroup;
+use super::small_pages::{self, Layout};
 use super::{adapt, bloom, dictionary, noise, pages, recode};
 use crate::error::{InParquet, Result};
 use crate::io::{self, ObjectIo, Upload};
@@ -43,8 +44,10 @@ const DELTA_DICTIONARY_BYTES: usize = 64 * 1024;
 const BYTES_DICTIONARY_BYTES: usize = 1024 * 1024;
 /// Compressing a page of this size takes about a millisecond, during which the thread does not yield.
 const PAGE_BYTES: usize = 256 * 1024;
-/// A lookup decodes a whole page for each column, so a table with indexes gets pages of at most this many rows.
-const INDEXED_PAGE_ROWS: usize = 2048;
+/// The sizes of small pages are chosen again after this many rows.
+const LAYOUT_ROWS: usize = ROW_GROUP_ROWS / 2;
+/// A row group below this size gets small pages without a trial.
+const TRIAL_MIN_BYTES: usize = 1024 * 1024;
 /// A file below this size is written with a single request.
 const STREAM_MIN_BYTES: u64 = 4 * 1024 * 1024;
 /// The limit on the rows that are held back to choose Bloom filters.
@@ -91,8 +94,9 @@ pub(crate) fn base_properties(compression: Compression) -> WriterPropertiesBuild
 /// Ends a file with a footer that holds its checksums.
 pub(crate) fn write_footer(file: &mut SerializedFileWriter<Sink>, url: &str) -> ParquetResult<ParquetMetaData> {
     file.flush()?;
-    let entry = file.inner_mut().entry(url);
-    file.append_key_value_metadata(entry);
+    for entry in file.inner_mut().entries(url) {
+        file.append_key_value_metadata(entry);
+    }
     let metadata = file.finish()?;
     file.inner_mut()
         .seal(url)
@@ -117,6 +121,8 @@ pub struct Format {
     /// The Bloom filters that table properties turn on or off, by field ID.
     bloom_filters: HashMap<i32, bool>,
     indexed_fields: Vec<i32>,
+    /// Whether the file suits lookups, with [small pages](small_pages) and a checksum for each piece.
+    pub has_small_pages: bool,
     /// The ID of the cluster column by which the rows are sorted.
     cluster_field: Option<i32>,
 }
@@ -143,8 +149,16 @@ impl Format {
                 .flatten()
                 .filter_map(|name| Some(columns::field_of(&metadata.full_schema(), name)?.id))
                 .collect(),
+            has_small_pages: false,
             cluster_field: None,
         }
+    }
+
+    /// Chooses small pages if the table has an index in PostgreSQL, unless its properties say otherwise.
+    pub fn for_lookups(self, metadata: &TableMetadata, is_indexed: bool) -> Self {
+        // The property has the indexed strings of a restored table, whose indexes are created after its rows.
+        let is_indexed = is_indexed || !self.indexed_fields.is_empty();
+        Self { has_small_pages: small_pages::are_wanted(metadata, is_indexed), ..self }
     }
 
     /// Ends row groups with the clusters of a vector index, whose sort key this is.
@@ -157,7 +171,12 @@ impl Format {
         let schema = self.parquet_schema().in_parquet("could not convert the schema to Parquet")?;
         let overflows = |leaf: &usize| {
             let column = schema.column(*leaf);
-            dictionary::overflows(rows, schema.get_column_root_idx(*leaf), &column, self.dictionary_bytes(&column))
+            let (at, mut limit) = (schema.get_column_root_idx(*leaf), self.dictionary_bytes(&column));
+            // The compactor takes over the choice for integers from its first file, which may be a small one.
+            if self.has_small_pages && !matches!(column.physical_type(), Type::INT32 | Type::INT64) {
+                limit = limit.min(small_pages::dictionary_bytes_max(rows, at));
+            }
+            dictionary::overflows(rows, at, &column, limit)
         };
         self.without_dictionary = (0..schema.num_columns()).filter(overflows).collect();
         Ok(self)
@@ -183,18 +202,9 @@ impl Format {
         self.parquet.iter().flat_map(SchemaDescriptor::columns).all(|column| column.max_rep_level() == 0)
     }
 
-    /// Creates a writer whose Bloom filters suit row groups of `rows` rows that begin with `sample`.
-    fn writer<W: Write + Send>(
-        &self,
-        out: W,
-        sample: &[RecordBatch],
-        rows: usize,
-    ) -> ParquetResult<SerializedFileWriter<W>> {
-        let schema = self.parquet_schema()?;
+    /// Returns the settings that do not depend on the table's indexes.
+    fn encodings(&self, schema: &SchemaDescriptor, sample: &[RecordBatch]) -> WriterPropertiesBuilder {
         let mut properties = base_properties(self.compression).set_offset_index_disabled(!self.has_offset_index());
-        if !self.indexed_fields.is_empty() {
-            properties = properties.set_data_page_row_count_limit(INDEXED_PAGE_ROWS);
-        }
         for (leaf, column) in schema.columns().iter().enumerate() {
             let path = column.path();
             properties = properties
@@ -206,6 +216,25 @@ impl Format {
             if self.spares_noise && noise::is_noise(sample, schema.get_column_root_idx(leaf)) {
                 properties = properties.set_column_compression(path.clone(), Compression::SNAPPY);
             }
+        }
+        properties
+    }
+
+    /// Creates a writer whose Bloom filters suit row groups of `rows` rows that begin with `sample`.
+    fn writer<W: Write + Send>(
+        &self,
+        out: W,
+        sample: &[RecordBatch],
+        rows: usize,
+        layout: &Layout,
+    ) -> ParquetResult<SerializedFileWriter<W>> {
+        let schema = self.parquet_schema()?;
+        let mut properties = self.encodings(&schema, sample);
+        if self.has_small_pages {
+            properties = layout.apply(properties, &schema, self.spares_noise);
+        }
+        for (leaf, column) in schema.columns().iter().enumerate() {
+            let path = column.path();
             let configured = adapt::column_id(column).and_then(|id| self.bloom_filters.get(&id).copied());
             let is_indexed = adapt::column_id(column).is_some_and(|id| self.indexed_fields.contains(&id));
             if bloom::is_safe(column)
@@ -233,6 +262,9 @@ pub struct FileWriter {
     sample: Sample,
     row_group: Option<RowGroup>,
     group_rows_max: usize,
+    layout: Layout,
+    /// The rows that have been encoded since a trial chose the layout.
+    rows_since_trial: Option<usize>,
     /// The cluster of the last row, and the size of the clustered rows in the current row group.
     cluster: (Option<i32>, usize),
     /// Unknown once a row group has been copied.
@@ -258,7 +290,8 @@ pub struct Written {
 impl FileWriter {
     pub fn create(io: &Arc<dyn ObjectIo>, url: String, format: Format) -> Result<Self> {
         let what = format!("could not write {url}");
-        let file = format.writer(Sink::default(), &[], ROW_GROUP_ROWS).in_parquet(&what)?;
+        let layout = Layout::default();
+        let file = format.writer(Sink::new(format.has_small_pages), &[], ROW_GROUP_ROWS, &layout).in_parquet(&what)?;
         let (sample, nan_counts) = (Sample::default(), Some(HashMap::new()));
         Ok(Self {
             io: Arc::clone(io),
@@ -270,6 +303,8 @@ impl FileWriter {
             sample,
             row_group: None,
             group_rows_max: ROW_GROUP_ROWS,
+            layout,
+            rows_since_trial: None,
             cluster: (None, 0),
             nan_counts,
         })
@@ -331,10 +366,26 @@ impl FileWriter {
         Ok(())
     }
 
+    /// A trial encodes the sample several times, which would delay the commit of a few rows for little gain.
+    fn choose_layout(&mut self, is_whole_group: bool) -> ParquetResult<()> {
+        let sample = &self.sample.batches;
+        if is_whole_group && self.sample.bytes < TRIAL_MIN_BYTES {
+            (self.layout, self.rows_since_trial) = (Layout::by_width(sample), None);
+        } else if self.rows_since_trial.is_none_or(|rows| rows >= LAYOUT_ROWS) {
+            let schema = self.format.parquet_schema()?;
+            self.layout = Layout::by_trial(sample, &schema, &self.format.encodings(&schema, sample))?;
+            self.rows_since_trial = Some(0);
+        }
+        Ok(())
+    }
+
     async fn begin_row_group(&mut self, expected_rows: usize) -> ParquetResult<()> {
+        if self.format.has_small_pages {
+            self.choose_layout(expected_rows == self.sample.rows)?;
+        }
         let sample = std::mem::take(&mut self.sample).batches;
         // Column writers take their settings from a file writer, so settings for one row group need a temporary one.
-        let settings = self.format.writer(std::io::sink(), &sample, expected_rows)?;
+        let settings = self.format.writer(std::io::sink(), &sample, expected_rows, &self.layout)?;
         let factory = ArrowRowGroupWriterFactory::new(&settings, Arc::clone(&self.format.arrow));
         let columns = factory.create_column_writers(self.file.flushed_row_groups().len())?;
         let group = self.row_group.insert(RowGroup::begin(columns));
@@ -351,6 +402,7 @@ impl FileWriter {
             self.begin_row_group(self.sample.rows).await.in_parquet(&self.what)?;
         }
         let Some(group) = self.row_group.take() else { return Ok(()) };
+        self.rows_since_trial = self.rows_since_trial.map(|rows| rows + group.rows);
         if let Some(totals) = &mut self.nan_counts {
             group.nan_counts.iter().for_each(|(id, count)| *totals.entry(*id).or_default() += count);
         }

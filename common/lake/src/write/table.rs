@@ -53,11 +53,19 @@ pub struct Options {
     pub cluster_by: Option<i32>,
     /// Uses Zstandard and delta encoding even for a few rows. Table properties override both.
     pub archival: bool,
+    /// Whether the table has an index in PostgreSQL, and so needs small pages.
+    pub is_indexed: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { spill_directory: None, memory_bytes: 96 * 1024 * 1024, cluster_by: None, archival: false }
+        Self {
+            spill_directory: None,
+            memory_bytes: 96 * 1024 * 1024,
+            cluster_by: None,
+            archival: false,
+            is_indexed: false,
+        }
     }
 }
 
@@ -329,6 +337,7 @@ impl TableWriter {
         let delta_encoding = archival || (is_large && writer::wants_delta_encoding(metadata));
         Format::new(metadata, Arc::clone(&self.schema), codec, delta_encoding)
             .clustered_by(vectors::order(metadata))
+            .for_lookups(metadata, self.options.is_indexed)
             .for_rows(rows)
     }
 

@@ -1,22 +1,28 @@
-//! Decodes whole row groups or single rows of a data file. All bytes come through the cache, which verifies them.
+//! Opens a data file, finds its pages and decodes whole row groups. All bytes come through the cache, which verifies them.
 
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use arrow_schema::Schema;
 use bytes::Bytes;
-use coldfront_core::index::seek::push_value;
+use coldfront_lake::parquet::direct;
 use coldfront_lake::parquet::pages::{self, Pages};
+use coldfront_lake::parquet::piece_sums::PIECE_BYTES;
 use futures::future::try_join_all;
 use iceberg::spec::DataFileFormat;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
-use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+use parquet::arrow::parquet_to_arrow_schema;
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::page_index::offset_index::PageLocation;
 
+use super::plain::Conversion;
 use super::schema::Field;
 use super::values::{self, Cells};
+use crate::cache::Key;
 use crate::index::base::{self, Error, Result};
 use crate::request::IsCanceled;
 use crate::scan::DataFile;
@@ -25,22 +31,30 @@ use crate::storage::{Footer, Object, TableIo};
 /// A row group is decoded in batches of at most this size.
 const BATCH_ROWS: u64 = 2048;
 const BATCH_BYTES: u64 = 1 << 20;
-/// The usual size of a page, for estimates.
+/// For estimates, the usual size of a page that is not small, and the most that a page takes in an offset index.
 const PAGE_BYTES: u64 = 256 << 10;
+const LOCATION_BYTES: u64 = 20;
+
+pub(super) type Locations = Arc<Vec<PageLocation>>;
 
 /// What is cached about a file in addition to its [`Footer`].
 struct Structure {
     metadata: ParquetMetaData,
+    /// The types that Arrow gives the columns, if the file is our own.
+    own_schema: Option<Schema>,
     /// The leaf columns of each top-level field.
     leaves: HashMap<i32, Range<usize>>,
     /// The pages that were found by walking a chunk, by row group and leaf column.
-    walked: Vec<Vec<OnceLock<Vec<PageLocation>>>>,
+    walked: Vec<Vec<OnceLock<Locations>>>,
+    pages_key: Key,
 }
 
 pub struct OpenFile<'a> {
-    io: &'a TableIo,
-    file: &'a DataFile,
-    object: Object,
+    pub(super) io: &'a TableIo,
+    pub(super) file: &'a DataFile,
+    pub(super) object: Object,
+    /// The bytes that fetches have unpacked from pages that a rewrite would make small.
+    pub large_page_bytes: AtomicU64,
     pub footer: Arc<Footer>,
     structure: Arc<Structure>,
 }
@@ -48,7 +62,7 @@ pub struct OpenFile<'a> {
 /// Receives the columns of a batch, and the positions of its rows.
 pub type Consumer<'a> = &'a mut dyn FnMut(&[Cells<'_>], Range<u64>) -> Result<()>;
 
-fn declined(file: &DataFile, cause: impl Display) -> Error {
+pub(super) fn declined(file: &DataFile, cause: impl Display) -> Error {
     Error::Declined(format!("data file {} can only be scanned: {cause}", file.url))
 }
 
@@ -67,14 +81,14 @@ impl Structure {
         if footer.row_groups.last().map(|group| group.rows.end) != Some(file.rows) {
             return Err(declined(file, "its footer is not understood, or does not match the manifest"));
         }
-        let tail = object.read_bytes(footer.start..file.size, footer.checksums.as_ref()).await?;
-        // Scans ignore the offset index, so only our own is trusted.
-        let policy = if footer.is_own { PageIndexPolicy::Optional } else { PageIndexPolicy::Skip };
-        let mut reader = ParquetMetaDataReader::new().with_offset_index_policy(policy);
+        let tail = object.footer_bytes(file.size, footer).await?;
+        let mut reader = ParquetMetaDataReader::new();
         let metadata = guarded(file, || reader.try_parse_sized(&tail, file.size).and_then(|()| reader.finish()))?;
+        let schema = metadata.file_metadata().schema_descr();
+        let own_schema = footer.is_own.then(|| parquet_to_arrow_schema(schema, None).ok()).flatten();
         let walked = vec![vec![OnceLock::new(); footer.columns.len()]; footer.row_groups.len()];
         let bytes = 2 * metadata.memory_size();
-        Ok((Self { metadata, leaves, walked }, bytes))
+        Ok((Self { metadata, own_schema, leaves, walked, pages_key: footer.version.child("pages") }, bytes))
     }
 }
 
@@ -84,10 +98,10 @@ impl<'a> OpenFile<'a> {
             return Err(declined(file, "it is not a Parquet file"));
         }
         let object = io.object(file.url.clone());
-        let footer = object.footer(file.size).await?;
+        let footer = object.footer_alone(file.size).await?;
         let load = Structure::load(file, &object, &footer);
         let structure = io.objects.cache.get_or_parse(object.structure_key(), load).await?;
-        Ok(Self { io, file, object, footer, structure })
+        Ok(Self { io, file, object, large_page_bytes: 0.into(), footer, structure })
     }
 
     pub fn group_of(&self, position: u64) -> usize {
@@ -99,11 +113,67 @@ impl<'a> OpenFile<'a> {
         ids.find_map(|id| self.structure.leaves.get(id)).cloned().unwrap_or_default()
     }
 
-    /// Returns the pages of a column with one leaf, if they are known.
-    fn pages(&self, group: usize, field: &Field) -> Option<&Vec<PageLocation>> {
-        let leaf = Some(self.leaves(field)).filter(|leaves| leaves.len() == 1)?.start;
-        let stored = || Some(self.structure.metadata.offset_index()?.get(group)?.get(leaf)?.page_locations());
-        stored().or_else(|| self.structure.walked[group][leaf].get())
+    pub(super) fn metadata(&self) -> &ParquetMetaData {
+        &self.structure.metadata
+    }
+
+    fn only_leaf(&self, field: &Field) -> Option<usize> {
+        Some(self.leaves(field)).filter(|leaves| leaves.len() == 1).map(|leaves| leaves.start)
+    }
+
+    /// Returns the key of the unpacked page, or of the decoded offset index, that is stored at this offset.
+    pub(super) fn page_key(&self, offset: u64) -> Key {
+        self.structure.pages_key.block(offset)
+    }
+
+    /// Returns where the offset index of a chunk is. Scans ignore it, so only our own is trusted.
+    fn offset_index(&self, group: usize, leaf: usize) -> Option<Range<u64>> {
+        let chunk = self.metadata().row_group(group).column(leaf);
+        let start = u64::try_from(chunk.offset_index_offset().filter(|_| self.footer.is_own)?).ok()?;
+        Some(start..start + u64::try_from(chunk.offset_index_length()?).ok()?).filter(|it| it.end <= self.file.size)
+    }
+
+    fn knows_pages(&self, group: usize, field: &Field) -> bool {
+        let is_walked = |leaf: usize| self.structure.walked[group][leaf].get().is_some();
+        self.only_leaf(field).is_some_and(|leaf| self.offset_index(group, leaf).is_some() || is_walked(leaf))
+    }
+
+    /// Returns the pages of each field that has one leaf, if they are known. The offset indexes of a large file take
+    /// megabytes, so only those of these chunks are read.
+    pub(super) async fn locations(&self, group: usize, fields: &[Field]) -> Result<Vec<Option<Locations>>> {
+        let (cache, stored) = (&self.io.objects.cache, self.metadata().row_group(group));
+        let (mut all, mut missing, mut ranges) = (Vec::with_capacity(fields.len()), Vec::new(), Vec::new());
+        for leaf in fields.iter().map(|field| self.only_leaf(field)) {
+            let known = leaf.and_then(|leaf| match self.offset_index(group, leaf) {
+                None => self.structure.walked[group][leaf].get().cloned(),
+                Some(range) => cache.parsed(self.page_key(range.start)).or_else(|| {
+                    missing.push((all.len(), leaf));
+                    ranges.push(range);
+                    None
+                }),
+            });
+            all.push(known);
+        }
+        let indexes =
+            if ranges.is_empty() { Vec::new() } else { self.object.read_ranges(&ranges, &self.footer).await? };
+        for (((at, leaf), range), index) in missing.into_iter().zip(ranges).zip(indexes) {
+            let pages = direct::page_locations(stored.column(leaf), stored.num_rows(), &index);
+            let pages = pages.map_err(|cause| declined(self.file, cause))?;
+            let bytes = size_of_val(&pages[..]);
+            all[at] = Some(cache.add_parsed(self.page_key(range.start), pages, bytes));
+        }
+        Ok(all)
+    }
+
+    /// Returns how the direct reader gets a field, unless it is left to Arrow.
+    pub(super) fn direct_column(&self, group: usize, field: &Field) -> Option<(direct::Column, Conversion)> {
+        let leaf = self.only_leaf(field)?;
+        let (root, chunk) = (
+            self.metadata().file_metadata().schema_descr().get_column_root_idx(leaf),
+            self.metadata().row_group(group).column(leaf),
+        );
+        let stored = self.structure.own_schema.as_ref()?.fields().get(root)?.data_type();
+        direct::Column::of(chunk).zip(Conversion::between(stored, chunk.column_type(), field.kind()))
     }
 
     /// Estimates the decoded size of a row.
@@ -120,59 +190,40 @@ impl<'a> OpenFile<'a> {
         let of_field = |field: &Field| {
             let chunks = self.footer.row_groups[group].chunks[self.leaves(field)].iter();
             let all: u64 = chunks.map(|chunk| chunk.bytes.end - chunk.bytes.start).sum();
-            if rows == 0 || self.pages(group, field).is_some() { all.min(rows as u64 * PAGE_BYTES) } else { all }
+            let index = self.only_leaf(field).and_then(|leaf| self.offset_index(group, leaf));
+            let page_bytes = match index.filter(|_| self.footer.pieces.is_some()) {
+                Some(index) => all / (1 + (index.end - index.start) / LOCATION_BYTES) + 2 * PIECE_BYTES,
+                None => PAGE_BYTES,
+            };
+            if rows == 0 || self.knows_pages(group, field) { all.min(rows as u64 * page_bytes) } else { all }
         };
         fields.iter().map(of_field).sum()
     }
 
-    async fn read(&self, ranges: impl Iterator<Item = Range<u64>>) -> Result<Vec<Bytes>> {
-        let reads = ranges.map(|range| self.object.read_page(range, self.footer.checksums.as_ref()));
-        Ok(try_join_all(reads).await?)
+    async fn whole_chunks(&self, group: usize, field: &Field) -> Result<Pages<'_>> {
+        let chunks = self.footer.row_groups[group].chunks[self.leaves(field)].iter();
+        let reads = chunks.map(|chunk| self.object.read_shared(chunk.bytes.clone(), self.footer.checksums.as_ref()));
+        self.walk(group, field, try_join_all(reads).await?)
     }
 
-    async fn whole_chunks(&self, group: usize, field: &Field) -> Result<Pages<'_>> {
-        let (chunks, metadata) = (&self.footer.row_groups[group].chunks, &self.structure.metadata);
-        let bytes = self.read(self.leaves(field).map(|leaf| chunks[leaf].bytes.clone())).await?;
+    /// Takes the chunk of each leaf of a field, and remembers its pages if the file has no offset index for them.
+    pub(super) fn walk(&self, group: usize, field: &Field, bytes: Vec<Bytes>) -> Result<Pages<'_>> {
+        let (chunks, metadata) = (&self.footer.row_groups[group].chunks, self.metadata());
         let (leaves, stored): (Vec<_>, _) = (self.leaves(field).zip(bytes).collect(), metadata.row_group(group));
         if let [(leaf, bytes)] = &leaves[..]
-            && self.pages(group, field).is_none()
+            && !self.knows_pages(group, field)
             && stored.column(*leaf).column_descr().max_rep_level() == 0
         {
             let walk =
                 || pages::locate(stored.column(*leaf), chunks[*leaf].bytes.start, bytes.clone(), stored.num_rows());
             let pages = guarded(self.file, walk)?;
-            self.structure.walked[group][*leaf].get_or_init(|| pages);
+            self.structure.walked[group][*leaf].get_or_init(|| pages.into());
         }
         Ok(Pages { metadata, group, leaves })
     }
 
-    /// Reads the pages that have some rows of a group, and returns the positions of the rows within those pages.
-    async fn pages_with(&self, group: usize, field: &Field, positions: &[u64]) -> Result<(Pages<'_>, Vec<usize>)> {
-        let (stored, leaf) = (&self.footer.row_groups[group], self.leaves(field).start);
-        let mut rows: Vec<usize> = positions.iter().map(|position| (position - stored.rows.start) as usize).collect();
-        let Some(pages) = self.pages(group, field) else { return Ok((self.whole_chunks(group, field).await?, rows)) };
-        let dictionary = stored.chunks[leaf].bytes.start..pages[0].offset as u64;
-        let mut ranges = Vec::from_iter(Some(dictionary).filter(|range| !range.is_empty()));
-        let (mut next, mut skipped) = (0, 0);
-        for row in &mut rows {
-            let index = pages.partition_point(|page| page.first_row_index as usize <= *row) - 1;
-            if index >= next {
-                let PageLocation { offset, compressed_page_size, first_row_index } = pages[index];
-                (skipped, next) = (skipped + first_row_index - pages[next].first_row_index, index + 1);
-                let start = ranges.pop_if(|last| last.end == offset as u64).map_or(offset as u64, |last| last.start);
-                ranges.push(start..offset as u64 + compressed_page_size as u64);
-            }
-            *row -= skipped as usize;
-        }
-        let bytes = match &self.read(ranges.into_iter()).await?[..] {
-            [only] => only.clone(),
-            parts => parts.concat().into(),
-        };
-        Ok((Pages { metadata: &self.structure.metadata, group, leaves: vec![(leaf, bytes)] }, rows))
-    }
-
     /// Returns `None` for a column that the file lacks.
-    fn decoder(
+    pub(super) fn decoder(
         &self,
         pages: &Pages<'_>,
         rows: Option<&[usize]>,
@@ -181,7 +232,7 @@ impl<'a> OpenFile<'a> {
         (!pages.leaves.is_empty()).then(|| guarded(self.file, || pages.decode(rows, batch))).transpose()
     }
 
-    fn cells<'f>(
+    pub(super) fn cells<'f>(
         &self,
         decoder: &mut Option<ParquetRecordBatchReader>,
         field: &'f Field,
@@ -200,22 +251,6 @@ impl<'a> OpenFile<'a> {
             }
         };
         cells.ok_or_else(|| declined(self.file, format!("column \"{}\" is stored in another form", field.iceberg.name)))
-    }
-
-    /// Returns the rows at some ascending positions within one row group. All its requests are sent at once.
-    pub async fn fetch(&self, group: usize, fields: &[Field], positions: &[u64]) -> Result<Vec<Vec<u8>>> {
-        self.read_pages(group, fields, positions).await?.decode()
-    }
-
-    /// The first half of [`Self::fetch`], for a caller that decodes on several threads.
-    pub async fn read_pages<'s>(
-        &'s self,
-        group: usize,
-        fields: &'s [Field],
-        positions: &[u64],
-    ) -> Result<ReadPages<'s>> {
-        let columns = try_join_all(fields.iter().map(|field| self.pages_with(group, field, positions))).await?;
-        Ok(ReadPages { file: self, fields, columns, rows: positions.len() })
     }
 
     pub fn read_group(
@@ -237,35 +272,5 @@ impl<'a> OpenFile<'a> {
             consume(&cells.collect::<Result<Vec<_>>>()?, start..start + count as u64)?;
         }
         Ok(())
-    }
-}
-
-/// The pages that have some rows of one row group.
-pub struct ReadPages<'a> {
-    file: &'a OpenFile<'a>,
-    fields: &'a [Field],
-    /// The pages of each field, and the positions of the rows within them.
-    columns: Vec<(Pages<'a>, Vec<usize>)>,
-    rows: usize,
-}
-
-impl ReadPages<'_> {
-    pub fn bytes(&self) -> usize {
-        self.columns.iter().flat_map(|(pages, _)| &pages.leaves).map(|(_, bytes)| bytes.len()).sum()
-    }
-
-    pub fn decode(&self) -> Result<Vec<Vec<u8>>> {
-        let (mut rows, mut scratch) = (vec![Vec::new(); self.rows], Vec::new());
-        for ((pages, wanted), field) in self.columns.iter().zip(self.fields) {
-            let decode =
-                |selected, count| self.file.cells(&mut self.file.decoder(pages, selected, count)?, field, count);
-            let (cells, places) = match decode(Some(wanted), wanted.len()) {
-                Ok(cells) => (cells, Vec::from_iter(0..wanted.len())),
-                // The Parquet library cannot skip values in the delta encoding of some writers.
-                Err(_) => (decode(None, wanted[wanted.len() - 1] + 1)?, wanted.clone()),
-            };
-            rows.iter_mut().zip(places).for_each(|(row, at)| push_value(row, cells.get(at, &mut scratch)));
-        }
-        Ok(rows)
     }
 }

@@ -3,6 +3,8 @@
 pub mod data_file;
 pub mod files;
 pub mod keys;
+mod plain;
+pub mod rows;
 pub mod schema;
 pub mod state;
 pub mod values;

@@ -8,13 +8,16 @@ use crate::server::worker::Worker;
 /// Records the metadata locations and UUIDs of the tables that the next request uses.
 pub fn table_context(worker: &mut Worker, frame: &Frame) {
     match frame.json::<TableContext>() {
-        Ok(TableContext { places, bound, refresh_heads }) => {
+        Ok(TableContext { places, bound, refresh_heads, written }) => {
             worker.places = places;
             // If no instance can be opened, the next request reports the error.
             if let Ok(instance) = instance(worker)
                 && let Some(lake) = instance.catalog()
             {
                 lake.bind(bound);
+                if let Some((table, is_indexed)) = written {
+                    lake.set_indexed(table, is_indexed);
+                }
                 if refresh_heads {
                     lake.forget_heads();
                 }
