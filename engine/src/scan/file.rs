@@ -177,6 +177,15 @@ impl FileReader for OpenFile {
         if offset.saturating_add(length) > self.file.size {
             return Err(self.damaged("it refers to bytes beyond its end"));
         }
+        // DuckDB reads each page and its header separately, so small pages make this path frequent. The first read of a
+        // remote row group has to advance the read-ahead.
+        let is_begun = |group| group < self.progress.load(Relaxed);
+        if (self.object.is_local() || self.footer.row_group_at(offset).is_some_and(is_begun))
+            && let Some(bytes) = self.object.read_at_once(offset..offset + length)
+        {
+            output(&bytes);
+            return Ok(());
+        }
         self.execution.scan.io.objects.wait_for(caller, async {
             if !self.object.is_local() {
                 self.prepare_remote_read(offset, length).await?;

@@ -60,6 +60,12 @@ impl Object {
         self.read_slices(range, checksums, |slice| output(&slice)).await
     }
 
+    /// Returns a range without waiting, if it lies in one block that is in memory and has been verified.
+    pub fn read_at_once(&self, range: Range<u64>) -> Option<Bytes> {
+        let (block, start) = (self.verified_block(range.start / BLOCK_BYTES)?, range.start % BLOCK_BYTES);
+        block.get(start as usize..(start + range.end - range.start) as usize).map(|part| block.slice_ref(part))
+    }
+
     /// Like [`Self::read_bytes`], for a caller that soon drops the result, which may keep its whole block in memory.
     pub async fn read_shared(&self, range: Range<u64>, checksums: Option<&Checksums>) -> Result<Bytes> {
         let mut slices = Vec::new();
