@@ -36,10 +36,12 @@ pub const SKIPPED_ROW_COST: f64 = 0.1;
 /// A position in a posting list, and in an entry of its own.
 pub const POSTING_COST: f64 = 0.005;
 pub const ENTRY_COST: f64 = 0.025;
-/// A Parquet page of one column, and each byte of the width of that column.
-const PAGE_COST: f64 = 8.0;
-const PAGE_BYTE_COST: f64 = 0.4;
-const PAGE_ROWS: f64 = 2048.0;
+/// A Parquet page of one column, and each of its bytes.
+const PAGE_COST: f64 = 4.0;
+const PAGE_BYTE_COST: f64 = 0.0002;
+/// The limits of a page in a table with indexes.
+const PAGE_BYTES: f64 = 8192.0;
+const PAGE_ROWS: f64 = 8192.0;
 
 /// A value that a query reads, and each of its bytes.
 pub const READ_COST: f64 = 0.0005;
@@ -208,10 +210,15 @@ impl<'a> Prices<'a> {
     /// The cost of fetching `rows` rows by their positions, if they are scattered among `span` rows. It includes
     /// [`Self::received_row`].
     pub fn fetch(&self, rows: f64, span: f64) -> f64 {
-        let all_pages = (span / PAGE_ROWS).max(1.0);
-        let pages = self.uncopied * all_pages * (1.0 - (-rows / all_pages).exp());
-        let decoding: f64 = self.columns.iter().map(|column| PAGE_COST + column.bytes * PAGE_BYTE_COST).sum();
-        rows * (COPIED_ROW_COST + self.received_row()) + pages * decoding + self.waiting(pages)
+        let (mut pages, mut decoding) = (0.0, 0.0);
+        for column in &self.columns {
+            let page_rows = (PAGE_BYTES / column.bytes).clamp(1.0, PAGE_ROWS);
+            let all_pages = (span / page_rows).max(1.0);
+            let read = self.uncopied * all_pages * (1.0 - (-rows / all_pages).exp());
+            pages += read / self.columns.len() as f64;
+            decoding += read * (PAGE_COST + page_rows * column.bytes * PAGE_BYTE_COST);
+        }
+        rows * (COPIED_ROW_COST + self.received_row()) + decoding + self.waiting(pages)
     }
 
     /// The cost of requesting this many pages or chunks of each column.
