@@ -16,7 +16,8 @@ from bare import Bare
 from conftest import SCRATCH
 from exchange import SCHEMA, Lake, both_catalogs
 from outside_twin import Table
-from probe import fails
+from probe import Running, fails, waits_for
+from waiting import wait_until
 from warehouse import sql_catalog
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -248,3 +249,32 @@ def test_a_tiered_table_goes_on_archiving(lakes, method):
             db.execute(statement)
             both("SELECT r::text FROM @ AS r ORDER BY id")
             both("SELECT count(*), sum(n), max(seen) FROM @ WHERE ts < '2020-03-15'")
+
+
+def tiered(db, table: str) -> None:
+    db.execute(f"""SET TimeZone = 'UTC'; CREATE TABLE {table} (day date NOT NULL, seen timestamp UNIQUE);
+                   INSERT INTO {table} SELECT '2020-01-01', timestamp '2020-01-01' + i * interval '1 hour' FROM generate_series(1, 50) AS i;
+                   CALL coldfront.tier_table('{table}', 'day', '30 days')""")
+    db.execute(f"CALL coldfront.archive_now('{table}')")
+
+
+def test_the_index_of_a_converted_column_is_built_in_the_background(lakes):
+    with lakes["default"].server.connect() as db:
+        tiered(db, "reindexed")
+        db.execute("ALTER TABLE reindexed ALTER seen TYPE timestamptz")
+        state = "SELECT state FROM coldfront.index_status WHERE table_name = 'reindexed'"
+        wait_until("the index", lambda: db.execute(state).fetchall() == [("ready",)])
+        fails(db, "INSERT INTO reindexed VALUES (current_date, '2020-01-01 05:00+00')", "23505")
+
+
+def test_a_migration_does_not_deadlock_with_the_drain_of_the_compactor(lakes):
+    site = lakes["default"].server
+    with site.connect() as db, site.connect() as compactor, site.connect() as watcher:
+        tiered(db, "migrated")
+        db.execute("DELETE FROM migrated WHERE seen < '2020-01-02'")
+        db.execute("SET deadlock_timeout = '10ms'; BEGIN; ALTER TABLE migrated ALTER day SET DEFAULT current_date")
+        drain = Running(compactor, "SELECT coldfront._drain_changes(iceberg_table) FROM coldfront.tiered_views WHERE table_name = 'migrated'")
+        waits_for(watcher, drain.pid, "Lock")
+        db.execute("ALTER TABLE migrated ADD note text; COMMIT")
+        drain.works()
+        assert db.execute("SELECT count(*), count(note) FROM migrated").fetchone() == (27, 0)

@@ -243,6 +243,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._drain_changes(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    -- The drain locks the table, and DDL does so before it locks the rows. Another order could deadlock with it.
+    PERFORM coldfront._share_relation((coldfront._table(e)).real_table)
+       FROM coldfront.tiered_views AS e WHERE iceberg_table = p_ref AND coldfront._wal_table(p_ref) IS NOT NULL;
     IF coldfront._lock_changes(p_ref, coldfront._wal_table(p_ref)) THEN
         PERFORM coldfront._drain(coldfront._wal_table(p_ref));
     END IF;

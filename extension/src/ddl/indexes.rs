@@ -39,6 +39,10 @@ pub(super) fn note_rewrite(table: Oid) {
     events::note(Event::Rewritten(table));
 }
 
+pub(super) fn note_conversion(table: Oid) {
+    events::note(Event::Converted(table));
+}
+
 /// PostgreSQL marks the indexes that ALTER TABLE rebuilds, and those that a new partition inherits, as internal.
 #[pg_guard]
 pub extern "C-unwind" fn relation_created(relation: Oid, argument: Option<&pg_sys::ObjectAccessPostCreate>) {
@@ -65,7 +69,9 @@ pub extern "C-unwind" fn after_statement(position: usize, is_reindex: bool) {
         match event {
             Event::Created(index) if !is_reindex && upkeep::table_of(index).is_some() => created.push(index),
             Event::DroppedFrom(table) if !is_reindex => SHRUNK.with_borrow_mut(|all| all.push(table)),
-            Event::Rewritten(table) => rewritten.push(table),
+            Event::Rewritten(table) => rewritten.push((table, Build::Wait)),
+            // Such a statement has to be instant.
+            Event::Converted(table) => rewritten.push((table, Build::Start)),
             // The archiver rebuilds indexes only to shrink those of the hot rows.
             Event::Filled(index) if is_reindex && !programs::is_archiver() => {
                 upkeep::table_of(index).inspect(|table| rebuilt.entry(table.to_u32()).or_default().push(index));
@@ -88,11 +94,11 @@ pub extern "C-unwind" fn after_statement(position: usize, is_reindex: bool) {
 }
 
 /// A heap table leaves a rewrite with all its indexes too. Otherwise the next writer would scan the rows for its key.
-fn build_after_rewrite(table: Oid) -> Result<(), String> {
+fn build_after_rewrite((table, build): (Oid, Build)) -> Result<(), String> {
     if !gucs::indexes::have_space() || xact::is_background_worker() || !is_real_table(table) || is_new(table) {
         return Ok(());
     }
-    attempt(None, || IndexedTable::open(table)?.map_or(Ok(()), |table| table.build_all()))
+    attempt(None, || IndexedTable::open(table)?.map_or(Ok(()), |table| table.build_all(build)))
 }
 
 /// Users know the index of a cold partition by that of its tiered table.

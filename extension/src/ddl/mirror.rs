@@ -112,6 +112,8 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
         table_changes::note(table, Change::Mirrored);
         indexes::note_rewrite(table);
         call::<()>(table, "SELECT coldfront._follow_time_unit($1::pg_catalog.regclass)", &[]);
+    } else if changes.contains(&Change::Converted) {
+        indexes::note_conversion(table);
     }
     call(table, "SELECT coldfront._add_partition_checks($1::pg_catalog.regclass, $2)", &[retyped?.into()])
 }

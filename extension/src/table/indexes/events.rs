@@ -16,6 +16,8 @@ pub enum Event {
     DroppedFrom(Oid),
     /// The cold rows of this real table have been written anew.
     Rewritten(Oid),
+    /// A column of this real table has a new field in the lake, which its former indexes do not cover.
+    Converted(Oid),
 }
 
 thread_local! {

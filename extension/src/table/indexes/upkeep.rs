@@ -100,14 +100,14 @@ impl IndexedTable {
         coverage::cover(&self.lake, index, build)
     }
 
-    /// Builds the first variant of each index, and waits for that.
-    pub fn build_all(&self) -> Result<()> {
+    /// Builds the first variant of each index.
+    pub fn build_all(&self, build: Build) -> Result<()> {
         let mut first = self
             .indexes
             .all
             .iter()
             .filter(|it| self.first_variant(it.oid).is_some_and(|first| std::ptr::eq(first, &***it)));
-        first.try_for_each(|index| self.cover(index, Build::Wait).map(drop))
+        first.try_for_each(|index| self.cover(index, build).map(drop))
     }
 
     /// The engine discards what is damaged, and counts it in the coverage.
