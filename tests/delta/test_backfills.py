@@ -297,7 +297,7 @@ def test_writers_of_the_same_row_or_key_wait(bare, db, other, statement, end):
         results.append(running.join().error and running.error.sqlstate)
     assert results[0] == results[1]
     # Only ON CONFLICT waits with the lock that keeps the files of the backfill from the lake.
-    assert (written(db) < 200) is (end == "ROLLBACK" or "ON CONFLICT" not in statement)
+    assert (written(db) < 300) is (end == "ROLLBACK" or "ON CONFLICT" not in statement)
     same(db)
 
 
