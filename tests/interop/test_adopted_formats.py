@@ -66,3 +66,36 @@ def test_malformed_json_raises_an_error_in_the_engine_too(stack, catalog):
                 fails(db, f"{query} {number}", "22P02")
         db.execute("SELECT coldfront.release_iceberg_table('public', 'malformed')")
     catalog.purge_table("formats.malformed")
+
+
+FOREIGN = [
+    '{"country": "US", "amount": 1.50, "user": {"id": 1, "plan": "pro"}, "paid": true}',
+    '{"paid":false,"user":{"plan":"pro","id":2},"amount":2,"country":"US"}',
+    '{"country": "US", "amount":  1e2, "user":  {"id": 3, "plan": "free"}, "paid": true}',
+    ' {\n\t"country" : "DE" ,\r\n "amount" : -0.0 , "user" : { "id" : 4 } , "paid" : null } ',
+    '{"country": "US", "amount": 7, "user": {"id": 5, "id": 6}, "country": "DE", "amount": 0.125}',
+    '{"country": "US", "amount": 7, "user": {"id": 7, "plan": "pro"}, "\\u0061mount": 15E-1, "user": 8}',
+    '{"c\\u006funtry": "\\u0044E", "note": "\\"amount\\": 9, \\\\", "user": {"amount": 9}}',
+]
+REPORTS = [
+    "SELECT j ->> 'country', sum((j ->> 'amount')::numeric), avg((j -> 'amount')::numeric), sum((j ->> 'amount')::numeric(6,2)) FROM {}",
+    "SELECT j -> 'user' ->> 'plan', sum((j #>> '{{user,id}}')::int), count(*) FILTER (WHERE (j ->> 'paid')::boolean), sum(j['user']['id']::bigint) FROM {}",
+    "SELECT j ->> 'amount', count(*) FROM {} WHERE j ->> 'country' = 'DE' OR (j ->> 'amount')::float8 > 1",
+]
+
+
+def test_reports_on_documents_in_other_formats_equal_those_of_a_heap_table(stack, catalog):
+    # A unique member keeps the documents out of a dictionary, which would give equal ones the same address.
+    documents = [f'{FOREIGN[n % len(FOREIGN)].rstrip()[:-1]}, "n": {n}}} ' for n in range(5000)]
+    rows = pa.table({"j": documents})
+    catalog.create_table("formats.reports", rows.schema).append(rows)
+    with stack.connect() as db:
+        db.execute("""SELECT coldfront.adopt_iceberg_table('public', 'reports', 'formats', p_types => '{"j": "jsonb"}')""")
+        db.execute("CREATE TEMP TABLE expected AS SELECT unnest(%s::text[])::jsonb AS j", [documents])
+        for report in REPORTS:
+            query, on_heap = (report.format(table) + " GROUP BY 1 ORDER BY 1" for table in ("reports", "expected"))
+            assert "coldfront_json" in str(db.execute(f"EXPLAIN (VERBOSE) {query}").fetchall()), report
+            # Unlike decimals, their texts differ if their scales do.
+            assert str(db.execute(query).fetchall()) == str(db.execute(on_heap).fetchall()), report
+        db.execute("SELECT coldfront.release_iceberg_table('public', 'reports')")
+    catalog.purge_table("formats.reports")

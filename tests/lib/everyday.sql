@@ -491,3 +491,17 @@ SELECT context ->> 'cache' AS outcome, count(*), avg(duration_ms) FROM logs GROU
 -- name: report_member_as_filter
 SELECT s.team, count(l.id) AS misses FROM services s LEFT JOIN logs l ON l.service = s.name AND l.context ->> 'cache' = 'miss' GROUP BY 1 ORDER BY 1;
 -- duckdb: context ->> 'cache' => cache
+
+-- Reports that group by one member of a document and aggregate others, none of which has a generated column.
+
+-- name: json_report_sum
+SELECT context->>'agent' AS agent, sum((context->>'bytes')::numeric) AS bytes FROM logs GROUP BY 1 ORDER BY 2 DESC, 1;
+
+-- name: json_report_nested
+SELECT details->'payment'->>'method' AS method, sum((details->'shipping'->>'cost')::numeric(10,2)) AS shipping, max((details->'payment'->'installments')::int) AS longest
+FROM orders GROUP BY 1 ORDER BY 1;
+
+-- name: json_report_filtered
+SELECT attrs->>'firmware' AS firmware, count(*), avg((attrs->>'rssi')::int) AS rssi, max((attrs#>>'{disk,used_pct}')::float8) AS disk
+FROM telemetry WHERE (attrs->>'rssi')::int < -50 GROUP BY 1 ORDER BY 1;
+-- duckdb: #>>'{disk,used_pct}' => ->>'$.disk.used_pct'

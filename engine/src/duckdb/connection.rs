@@ -285,6 +285,8 @@ impl Drop for OwnedResult {
     fn drop(&mut self) {
         // SAFETY: this value owns the result, and the API accepts an empty one.
         unsafe { ffi::duckdb_destroy_result(&mut self.raw) };
+        // The thread that has waited for a statement has also run some of its tasks.
+        super::udf::forget_documents();
     }
 }
 

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 use super::{
-    checked,
+    checked, json_members,
     json_scan::{each_member, elements, string, valid},
+    number_text,
     scalar::function,
 };
 use crate::duckdb::{Connection, Error};
@@ -38,24 +39,15 @@ fn plain(json: &str) -> Result<&str, String> {
 }
 
 /// `json ->> key`
+#[inline]
 fn field_text<'a>(json: &'a str, key: &str) -> Result<Option<Cow<'a, str>>, String> {
     member(json, key)?.map_or(Ok(None), as_text)
 }
 
 /// `json -> key`. Returns `None` if the key is missing or the value is not an object.
+#[inline]
 pub(super) fn member<'a>(json: &'a str, key: &str) -> Result<Option<&'a str>, String> {
-    if !json.trim_start().starts_with('{') {
-        return valid(json).map(|_| None);
-    }
-    let mut found = None;
-    // If a key is duplicated, the last value wins.
-    each_member(json, |name, value| {
-        if name == key {
-            found = Some(value);
-        }
-        Ok(())
-    })?;
-    Ok(found)
+    if json.trim_ascii_start().starts_with('{') { json_members::find(json, key) } else { valid(json).map(|_| None) }
 }
 
 /// Returns the members of an object in the order of `jsonb`, which keeps the last of duplicate keys and sorts shorter
@@ -86,20 +78,15 @@ pub(super) fn item(json: &str, position: i32) -> Result<Option<&str>, String> {
 }
 
 /// Converts a value as `->>` does: a string loses its quotes, null becomes NULL, and the rest is printed as jsonb.
+#[inline]
 fn as_text(json: &str) -> Result<Option<Cow<'_, str>>, String> {
     Ok(match json.as_bytes().first() {
         Some(b'n') => None,
         Some(b'"') => Some(string(json)?),
         Some(b't' | b'f') => Some(json.into()),
-        _ if is_printed_number(json) => Some(json.into()),
+        Some(b'-' | b'0'..=b'9') if number_text::is_printed(json) => Some(json.into()),
         _ => Some(output(json)?.into()),
     })
-}
-
-/// Whether a value is a number that PostgreSQL prints unchanged. It may miss some.
-fn is_printed_number(json: &str) -> bool {
-    let digits = json.strip_prefix('-').unwrap_or(json).as_bytes();
-    matches!(digits, [b'1'..=b'9', ..]) && !digits.iter().any(|byte| matches!(byte, b'e' | b'E'))
 }
 
 fn output(json: &str) -> Result<String, String> {

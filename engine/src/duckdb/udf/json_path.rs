@@ -47,7 +47,12 @@ fn query<'a>(json: &'a str, path: &str) -> Result<Vec<&'a str>> {
     Ok(found)
 }
 
-fn parsed<'a, T>(last: &'a mut Option<(String, T)>, text: &str, parse: fn(&str) -> Option<T>) -> Result<&'a T> {
+/// Parses a text unless it is the same as in the previous call, as a constant is.
+pub(super) fn parsed<'a, T>(
+    last: &'a mut Option<(String, T)>,
+    text: &str,
+    parse: fn(&str) -> Option<T>,
+) -> Result<&'a T> {
     if last.as_ref().is_none_or(|(known, _)| known != text) {
         *last = parse(text).map(|parsed| (text.to_owned(), parsed));
     }

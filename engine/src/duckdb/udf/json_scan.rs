@@ -3,7 +3,12 @@
 //! Another program may have stored any text in a JSON column, so everything that is skipped is checked as the input
 //! function of `jsonb` would check it. A caller that reaches the end of a container has validated the whole text.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::Range};
+
+use super::{
+    byte_runs::{digits_end, plain_end},
+    json_keys::Predictor,
+};
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -16,57 +21,56 @@ fn malformed() -> String {
 pub(super) fn valid(json: &str) -> Result<&str> {
     let bytes = json.as_bytes();
     let start = skip_space(bytes, 0);
-    let end = value_end(bytes, start).filter(|end| skip_space(bytes, *end) == bytes.len());
+    let end = value_end(bytes, start, Predictor::first(bytes)).filter(|end| skip_space(bytes, *end) == bytes.len());
     end.map(|end| &json[start..end]).ok_or_else(malformed)
 }
 
-/// Iterates over the values of an array or an object.
-pub(super) struct Parts<'a> {
+/// Returns the position after the opening bracket of a document.
+#[inline]
+fn opened(json: &str, bracket: u8) -> Result<usize> {
+    let at = skip_space(json.as_bytes(), 0);
+    if json.as_bytes().get(at) == Some(&bracket) { Ok(at + 1) } else { Err(not_opened(json)) }
+}
+
+#[cold]
+fn not_opened(json: &str) -> String {
+    valid(json).map_or_else(|error| error, |_| "a JSON value has the wrong type".into())
+}
+
+/// Whether only this bracket and white space follow.
+#[inline]
+fn is_closed(bytes: &[u8], at: usize, bracket: u8) -> bool {
+    let at = skip_space(bytes, at);
+    bytes.get(at) == Some(&bracket) && skip_space(bytes, at + 1) == bytes.len()
+}
+
+/// Iterates over the values of an array.
+pub(super) struct Elements<'a> {
     json: &'a str,
     /// The position after the opening bracket or the previous value.
     at: usize,
-    closing: u8,
     is_first: bool,
 }
 
-impl<'a> Parts<'a> {
-    fn of(json: &'a str, opening: u8, closing: u8) -> Result<Self> {
-        let at = skip_space(json.as_bytes(), 0);
-        if json.as_bytes().get(at) != Some(&opening) {
-            return valid(json).and(Err("a JSON value has the wrong type".into()));
-        }
-        Ok(Self { json, at: at + 1, closing, is_first: true })
-    }
-
-    /// Returns the position of the next element or key, or `None` at the end of the text.
-    #[inline]
-    fn start(&mut self) -> Result<Option<usize>> {
-        let bytes = self.json.as_bytes();
-        let at = skip_space(bytes, self.at);
-        match bytes.get(at) {
-            Some(byte) if *byte == self.closing && skip_space(bytes, at + 1) == bytes.len() => Ok(None),
-            _ if std::mem::take(&mut self.is_first) => Ok(Some(at)),
-            Some(b',') => Ok(Some(skip_space(bytes, at + 1))),
-            _ => Err(malformed()),
-        }
-    }
-
-    #[inline]
-    fn value(&mut self, start: usize) -> Result<&'a str> {
-        self.at = value_end(self.json.as_bytes(), start).ok_or_else(malformed)?;
-        Ok(&self.json[start..self.at])
-    }
-}
-
-impl<'a> Iterator for Parts<'a> {
+impl<'a> Iterator for Elements<'a> {
     type Item = Result<&'a str>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.start().transpose().map(|start| self.value(start?))
+        let bytes = self.json.as_bytes();
+        let start = match std::mem::take(&mut self.is_first) {
+            _ if is_closed(bytes, self.at, b']') => return None,
+            true => Some(skip_space(bytes, self.at)),
+            false => after(b',', bytes, self.at),
+        };
+        let value = start.and_then(|start| {
+            self.at = value_end(bytes, start, Predictor::first(bytes))?;
+            Some(&self.json[start..self.at])
+        });
+        Some(value.ok_or_else(malformed))
     }
 }
 
-#[inline]
+#[inline(always)]
 fn skip_space(bytes: &[u8], mut at: usize) -> usize {
     while let Some(b' ' | b'\t' | b'\n' | b'\r') = bytes.get(at) {
         at += 1;
@@ -74,76 +78,75 @@ fn skip_space(bytes: &[u8], mut at: usize) -> usize {
     at
 }
 
+/// Skips a comma or a colon, and the white space around it.
+#[inline(always)]
+fn after(separator: u8, bytes: &[u8], at: usize) -> Option<usize> {
+    match bytes.get(at..at + 3) {
+        // This is how PostgreSQL prints it.
+        Some(&[first, b' ', next]) if first == separator && next > b' ' => Some(at + 2),
+        _ => {
+            let at = skip_space(bytes, at);
+            (*bytes.get(at)? == separator).then(|| skip_space(bytes, at + 1))
+        }
+    }
+}
+
 /// Returns the position after the value that begins at `at`, if the value is valid.
-#[inline]
-fn value_end(bytes: &[u8], at: usize) -> Option<usize> {
+#[inline(always)]
+fn value_end(bytes: &[u8], at: usize, keys: Predictor) -> Option<usize> {
     match bytes.get(at)? {
-        b'[' | b'{' => container_end(bytes, at),
+        b'[' | b'{' => container_end(bytes, at, keys),
         _ => scalar_end(bytes, at),
     }
 }
 
-#[inline]
+#[inline(always)]
 fn scalar_end(bytes: &[u8], at: usize) -> Option<usize> {
-    let word = |word: &[u8]| bytes[at..].starts_with(word).then_some(at + word.len());
     match bytes.get(at)? {
         b'"' => string_end(bytes, at),
-        b't' => word(b"true"),
-        b'f' => word(b"false"),
-        b'n' => word(b"null"),
-        _ => number_end(bytes, at),
+        ..=b'9' => number_end(bytes, at),
+        first => {
+            // Booleans are unpredictable, so they take no branch of their own.
+            let start = at + usize::from(*first == b'f');
+            let word = [b"true", b"alse", b"null"][start - at + 2 * usize::from(*first == b'n')];
+            (bytes.get(start..start + 4)? == word).then_some(start + 4)
+        }
     }
 }
 
-#[inline]
-fn number_end(bytes: &[u8], mut at: usize) -> Option<usize> {
-    let digits_end = |start: usize| {
-        let mut at = start;
-        while let Some(b'0'..=b'9') = bytes.get(at) {
-            at += 1;
-        }
-        (at > start).then_some(at)
-    };
-    at += usize::from(bytes.get(at) == Some(&b'-'));
-    at = if bytes.get(at) == Some(&b'0') { at + 1 } else { digits_end(at)? };
+#[inline(always)]
+fn number_end(bytes: &[u8], start: usize) -> Option<usize> {
+    let whole = start + usize::from(bytes.get(start) == Some(&b'-'));
+    let mut at = some_digits_end(bytes, whole)?;
+    if (bytes[whole] == b'0') & (at > whole + 1) {
+        return None;
+    }
     if bytes.get(at) == Some(&b'.') {
-        at = digits_end(at + 1)?;
+        at = some_digits_end(bytes, at + 1)?;
     }
     if let Some(b'e' | b'E') = bytes.get(at) {
-        at = digits_end(at + 1 + usize::from(matches!(bytes.get(at + 1), Some(b'+' | b'-'))))?;
+        at = some_digits_end(bytes, at + 1 + usize::from(matches!(bytes.get(at + 1), Some(b'+' | b'-'))))?;
     }
     Some(at)
 }
 
-#[inline]
-fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
-    let mut at = start + 1;
-    loop {
-        at = plain_end(bytes, at);
-        match bytes.get(at)? {
-            b'"' => return Some(at + 1),
-            b'\\' => at = escape_end(bytes, at)?,
-            _ => return None,
-        }
-    }
+#[inline(always)]
+fn some_digits_end(bytes: &[u8], start: usize) -> Option<usize> {
+    Some(digits_end(bytes, start)).filter(|end| *end > start)
 }
 
-/// Returns the position of the next quote, backslash or control character. It examines eight bytes at a time.
-#[inline]
-fn plain_end(bytes: &[u8], mut at: usize) -> usize {
-    const ONES: u64 = u64::MAX / 255;
-    // The lowest byte whose high bit is set in the result is the first one below the limit.
-    let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
-    while let Some(chunk) = bytes[at..].first_chunk() {
-        let word = u64::from_le_bytes(*chunk);
-        let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
-        let found = equal(b'"') | equal(b'\\') | below(word, b' ');
-        if found != 0 {
-            return at + found.trailing_zeros() as usize / 8;
-        }
-        at += 8;
+#[inline(always)]
+fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
+    let at = plain_end(bytes, start + 1);
+    if *bytes.get(at)? == b'"' { Some(at + 1) } else { escaped_string_end(bytes, at) }
+}
+
+#[inline(never)]
+fn escaped_string_end(bytes: &[u8], mut at: usize) -> Option<usize> {
+    while *bytes.get(at)? == b'\\' {
+        at = plain_end(bytes, escape_end(bytes, at)?);
     }
-    at + bytes[at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
+    (bytes[at] == b'"').then_some(at + 1)
 }
 
 /// Like `jsonb`, this rejects NUL and unpaired surrogates.
@@ -162,12 +165,29 @@ fn escape_end(bytes: &[u8], at: usize) -> Option<usize> {
     }
 }
 
-/// Returns the end of the key that begins at `at`, and the start of its value.
-#[inline]
-fn key(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
-    let end = (bytes.get(at) == Some(&b'"')).then(|| string_end(bytes, at))??;
-    let colon = skip_space(bytes, end);
-    (bytes.get(colon) == Some(&b':')).then(|| (end, skip_space(bytes, colon + 1)))
+struct Key {
+    /// The position after the closing quote.
+    end: usize,
+    is_escaped: bool,
+    value_start: usize,
+}
+
+#[inline(always)]
+fn key(bytes: &[u8], at: usize, keys: &mut Predictor) -> Option<Key> {
+    if let Some((key_length, length)) = keys.confirm(bytes.get(at..)?)
+        && *bytes.get(at + length)? > b' '
+    {
+        return Some(Key { end: at + key_length, is_escaped: false, value_start: at + length });
+    }
+    (*bytes.get(at)? == b'"').then_some(())?;
+    let plain = plain_end(bytes, at + 1);
+    let is_escaped = *bytes.get(plain)? != b'"';
+    let end = if is_escaped { escaped_string_end(bytes, plain)? } else { plain + 1 };
+    let value_start = after(b':', bytes, end)?;
+    if !is_escaped {
+        *keys = keys.learn(&bytes[at..], end - at, value_start - at);
+    }
+    Some(Key { end, is_escaped, value_start })
 }
 
 /// A stack that records which of the open containers are objects. It allocates only beyond 63 levels.
@@ -200,31 +220,66 @@ impl Nesting {
     }
 }
 
-fn container_end(bytes: &[u8], mut at: usize) -> Option<usize> {
+fn container_end(bytes: &[u8], mut at: usize, mut keys: Predictor) -> Option<usize> {
     let mut nesting = Nesting { inner: 1, outer: Vec::new() };
     loop {
         let is_opened = matches!(bytes.get(at)?, b'[' | b'{');
         if is_opened {
             nesting.open(bytes[at] == b'{');
         }
-        at = skip_space(bytes, if is_opened { at + 1 } else { scalar_end(bytes, at)? });
+        at = if is_opened { skip_space(bytes, at + 1) } else { scalar_end(bytes, at)? };
         if !is_opened || *bytes.get(at)? == nesting.closing() {
-            while *bytes.get(at)? == nesting.closing() {
-                if !nesting.close() {
-                    return Some(at + 1);
+            while *bytes.get(at)? != b',' {
+                match bytes[at] {
+                    b' ' | b'\t' | b'\n' | b'\r' => {}
+                    other if other != nesting.closing() => return None,
+                    _ if !nesting.close() => return Some(at + 1),
+                    _ => {}
                 }
-                at = skip_space(bytes, at + 1);
+                at += 1;
             }
-            at = (bytes[at] == b',').then(|| skip_space(bytes, at + 1))?;
+            at = after(b',', bytes, at)?;
         }
         if nesting.is_object() {
-            at = key(bytes, at)?.1;
+            at = key(bytes, at, &mut keys)?.value_start;
         }
     }
 }
 
-pub(super) fn elements(array: &str) -> Result<Parts<'_>> {
-    Parts::of(array, b'[', b']')
+pub(super) fn elements(array: &str) -> Result<Elements<'_>> {
+    Ok(Elements { json: array, at: opened(array, b'[')?, is_first: true })
+}
+
+/// The positions of a member in the text of its object.
+pub(super) struct Member {
+    /// The range includes the quotes.
+    pub key: Range<usize>,
+    pub has_escaped_key: bool,
+    pub value: Range<usize>,
+}
+
+#[inline(always)]
+fn member_at(bytes: &[u8], at: usize, keys: &mut Predictor) -> Option<Member> {
+    let Key { end, is_escaped, value_start } = key(bytes, at, keys)?;
+    let value = value_start..value_end(bytes, value_start, keys.nested())?;
+    Some(Member { key: at..end, has_escaped_key: is_escaped, value })
+}
+
+/// Calls a function with the positions of each member, including duplicates.
+#[inline(always)]
+pub(super) fn locate_members(object: &str, mut visit: impl FnMut(Member) -> Result<()>) -> Result<()> {
+    let bytes = object.as_bytes();
+    let (mut at, mut keys) = (skip_space(bytes, opened(object, b'{')?), Predictor::first(bytes));
+    if bytes.get(at) != Some(&b'}') {
+        loop {
+            let member = member_at(bytes, at, &mut keys).ok_or_else(malformed)?;
+            at = member.value.end;
+            visit(member)?;
+            let Some(next) = after(b',', bytes, at) else { break };
+            at = next;
+        }
+    }
+    if is_closed(bytes, at, b'}') { Ok(()) } else { Err(malformed()) }
 }
 
 /// Calls a function with the key and the value of each member, including duplicates.
@@ -233,12 +288,7 @@ pub(super) fn each_member<'a>(
     object: &'a str,
     mut visit: impl FnMut(Cow<'a, str>, &'a str) -> Result<()>,
 ) -> Result<()> {
-    let mut parts = Parts::of(object, b'{', b'}')?;
-    while let Some(start) = parts.start()? {
-        let (end, value) = key(object.as_bytes(), start).ok_or_else(malformed)?;
-        visit(string(&object[start..end])?, parts.value(value)?)?;
-    }
-    Ok(())
+    locate_members(object, |member| visit(string(&object[member.key])?, &object[member.value]))
 }
 
 /// Returns the content of a JSON string.
@@ -282,6 +332,25 @@ mod tests {
                             || elements(&text).is_ok_and(|mut all| all.all(|element| element.is_ok()));
                         assert_eq!((valid(&text).is_ok(), by_parts), (expected, expected), "{text}");
                     }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_predicted_key_is_compared_in_every_byte() {
+        for length in 0..40 {
+            let json = format!(r#"{{"first": 1, "{}": 2, "the last key": [3]}}"#, "k".repeat(length));
+            for (at, new) in (0..json.len()).flat_map(|at| ["x", " ", "\"", "\\", "\n", ""].map(|new| (at, new))) {
+                for rest in [at, at + 1] {
+                    assert!(valid(&json).is_ok() && each_member(&json, |_, _| Ok(())).is_ok());
+                    let text = format!("{}{new}{}", &json[..at], &json[rest..]);
+                    let mut found = serde_json::Map::new();
+                    let scanned = each_member(&text, |key, value| {
+                        found.insert(key.into(), serde_json::from_str(value).unwrap());
+                        Ok(())
+                    });
+                    assert_eq!(scanned.ok().map(|()| found), serde_json::from_str(&text).ok(), "{text}");
                 }
             }
         }

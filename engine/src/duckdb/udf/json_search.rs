@@ -1,10 +1,11 @@
 //! Paths, existence, containment and equality of `jsonb` values.
 
-use std::{borrow::Cow, cmp::Ordering};
+use std::{borrow::Cow, cell::RefCell, cmp::Ordering};
 
 use super::{
     array, checked,
     json::{self, DEPTH_MAX},
+    json_path::parsed,
     json_scan::{self, valid},
     number_order,
     scalar::function,
@@ -12,8 +13,20 @@ use super::{
 };
 use crate::duckdb::{Connection, Error};
 
+/// The elements of the array on the right of `#>`.
+type Steps = Vec<Option<String>>;
+
+thread_local! {
+    /// The most recently used array, as text and in parsed form.
+    static STEPS: RefCell<Option<(String, Steps)>> = const { RefCell::new(None) };
+}
+
 pub(super) fn register(c: &Connection) -> Result<(), Error> {
-    function!(c, c"coldfront_json_path", |json: &str, steps: &str| -> &str { path(json, steps) });
+    function!(c, c"coldfront_json_path", |json: &str, steps: &str| -> &str {
+        array::elements(steps)?;
+        let parse = |steps: &str| Some(array::elements(steps).ok()?.map(|key| key.map(Cow::into_owned)).collect());
+        STEPS.with_borrow_mut(|last| path(json, parsed(last, steps, parse)?))
+    });
     function!(c, c"coldfront_json_step", |json: &str, key: &str| -> &str { step(json, key) });
     function!(c, c"coldfront_json_order", |json: &str, other: &str| -> i32 {
         order(valid(json)?, valid(other)?).map(|order| order as i32)
@@ -51,8 +64,9 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     Ok(())
 }
 
+#[inline]
 pub(super) fn kind(json: &str) -> &'static str {
-    match json.trim_start().as_bytes().first() {
+    match json.trim_ascii_start().as_bytes().first() {
         Some(b'{') => "object",
         Some(b'[') => "array",
         Some(b'"') => "string",
@@ -67,13 +81,12 @@ fn items(json: &str) -> Result<Vec<&str>, String> {
 }
 
 /// `json #> steps`
-fn path<'a>(mut json: &'a str, steps: &str) -> Result<Option<&'a str>, String> {
-    let mut keys = array::elements(steps)?.peekable();
-    if keys.peek().is_none_or(Option::is_none) {
+fn path<'a>(mut json: &'a str, steps: &Steps) -> Result<Option<&'a str>, String> {
+    if steps.first().is_none_or(Option::is_none) {
         json = valid(json)?;
     }
-    for key in keys {
-        let Some(found) = key.map_or(Ok(None), |key| step(json, &key))? else { return Ok(None) };
+    for key in steps {
+        let Some(found) = key.as_ref().map_or(Ok(None), |key| step(json, key))? else { return Ok(None) };
         json = found;
     }
     Ok(Some(json))

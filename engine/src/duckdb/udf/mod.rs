@@ -4,6 +4,7 @@
 //! then runs the query itself.
 
 mod array;
+mod byte_runs;
 mod collation;
 mod distance;
 mod exact;
@@ -11,6 +12,8 @@ mod float;
 mod integer;
 mod interval;
 mod json;
+mod json_keys;
+mod json_members;
 mod json_path;
 mod json_scan;
 mod json_search;
@@ -25,6 +28,8 @@ mod scalar;
 mod substring;
 mod text;
 mod time;
+
+pub(super) use json_members::forget as forget_documents;
 
 use super::{Connection, Error};
 

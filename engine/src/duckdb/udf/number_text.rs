@@ -14,11 +14,13 @@ use crate::duckdb::{Connection, Error};
 const SYNTAX: &str = "this form of a number";
 
 pub(super) fn register(c: &Connection) -> Result<(), Error> {
-    function!(c, c"coldfront_decimal", |text: &str| -> Decimal { decimal(text).map(Decimal) });
+    function!(c, c"coldfront_decimal", |text: &str| -> Decimal {
+        short_decimal(text).map_or_else(|| long_decimal(text), Ok).map(Decimal)
+    });
     function!(c, c"coldfront_scale", |text: &str| -> i32 {
         Ok(text.bytes().rev().position(|byte| byte == b'.').unwrap_or(0) as i32)
     });
-    function!(c, c"coldfront_rescale", |text: &str, scale: i32| -> String { rescale(text, scale) });
+    function!(c, c"coldfront_rescale", |text: &str, scale: i32| -> Cow<str> { rescale(text, scale as usize) });
     function!(c, c"coldfront_parse_numeric", |text: &str| -> Cow<str> { numeric(text) });
     function!(c, c"coldfront_parse_integer", |text: &str| -> i64 {
         text.parse::<i64>().or_else(|_| unsupported(SYNTAX))
@@ -35,6 +37,7 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
 }
 
 /// Splits a plain decimal number into its sign, its integer digits and its fractional digits.
+#[inline]
 pub(super) fn parts(text: &str) -> Result<(&str, &str, &str), String> {
     let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
     let (whole, rest) = digits.split_at(digits.bytes().take_while(u8::is_ascii_digit).count());
@@ -44,6 +47,7 @@ pub(super) fn parts(text: &str) -> Result<(&str, &str, &str), String> {
 }
 
 /// Converts a number that has few enough digits for 64 bits, in one pass. Nearly all values qualify.
+#[inline]
 fn short_decimal(text: &str) -> Option<i128> {
     let digits = text.strip_prefix('-').unwrap_or(text).as_bytes();
     (1..=usize::from(TEXT_PRECISION - TEXT_SCALE)).contains(&digits.len()).then_some(())?;
@@ -59,10 +63,7 @@ fn short_decimal(text: &str) -> Option<i128> {
     Some(i128::from(if digits.len() < text.len() { -value } else { value }) * i128::from(factor))
 }
 
-fn decimal(text: &str) -> Result<i128, String> {
-    if let Some(unscaled) = short_decimal(text) {
-        return Ok(unscaled);
-    }
+fn long_decimal(text: &str) -> Result<i128, String> {
     let (sign, whole, fraction) = parts(text)?;
     let fraction = fraction.trim_end_matches('0');
     if whole.len() > usize::from(TEXT_PRECISION - TEXT_SCALE) || fraction.len() > usize::from(TEXT_SCALE) {
@@ -74,28 +75,55 @@ fn decimal(text: &str) -> Result<i128, String> {
     Ok(if sign.is_empty() { unscaled } else { -unscaled })
 }
 
-/// Rounds to `scale` fractional digits, with ties away from zero.
-fn rescale(text: &str, scale: i32) -> Result<String, String> {
+/// Rounds to at most `scale` fractional digits, with ties away from zero. The result is meant for a cast, so it can be
+/// a negative zero.
+fn rescale(text: &str, scale: usize) -> Result<Cow<'_, str>, String> {
     let (sign, whole, fraction) = parts(text)?;
-    let scale = scale as usize;
-    let Ok(kept) = format!("{whole}{fraction:0<scale$.scale$}").parse::<i128>() else { return unsupported(SYNTAX) };
-    let rounded = kept.saturating_add(fraction.as_bytes().get(scale).is_some_and(|digit| *digit >= b'5').into());
-    let digits = format!("{rounded:0>width$}", width = scale + 1);
-    let (whole, fraction) = digits.split_at(digits.len() - scale);
-    Ok(format!("{}{whole}{}{fraction}", if rounded == 0 { "" } else { sign }, if scale == 0 { "" } else { "." }))
+    let decimals = scale.min(fraction.len());
+    let kept = &text[..sign.len() + whole.len() + usize::from(decimals > 0) + decimals];
+    if fraction.as_bytes().get(scale).is_none_or(|digit| *digit < b'5') {
+        return Ok(kept.into());
+    }
+    let (head, nines) = kept.split_at(kept.trim_end_matches(['9', '.']).len());
+    let mut rounded = String::with_capacity(kept.len() + 1);
+    match head.as_bytes() {
+        [before @ .., digit @ b'0'..=b'8'] => {
+            rounded.push_str(&head[..before.len()]);
+            rounded.push(char::from(digit + 1));
+        }
+        _ => rounded.extend([sign, "1"]),
+    }
+    rounded.extend(nines.bytes().map(|byte| if byte == b'9' { '0' } else { '.' }));
+    Ok(rounded.into())
+}
+
+/// Whether a text is a number in the output format of `numeric`.
+#[inline]
+pub(super) fn is_printed(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text).as_bytes();
+    let (mut points, mut is_plain, mut is_zero) = (0, true, true);
+    for byte in digits {
+        points += usize::from(*byte == b'.');
+        is_plain &= byte.is_ascii_digit() | (*byte == b'.');
+        is_zero &= *byte <= b'0';
+    }
+    let has_odd_end = matches!(digits, [] | [b'.', ..] | [.., b'.'] | [b'0', b'0'..=b'9', ..]);
+    is_plain && points <= 1 && !has_odd_end && !(is_zero && digits.len() < text.len())
 }
 
 /// Returns the output format of a decimal number with an optional exponent.
+#[inline]
 fn numeric(text: &str) -> Result<Cow<'_, str>, String> {
+    if is_printed(text) { Ok(text.into()) } else { reprinted(text).map(Cow::Owned) }
+}
+
+fn reprinted(text: &str) -> Result<String, String> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (_, whole, _) = parts(mantissa)?;
+    parts(mantissa)?;
     checked(exponent.parse::<i16>().is_ok_and(|exponent| exponent.unsigned_abs() < 1000), (), SYNTAX)?;
-    if mantissa.len() == text.len() && !whole.starts_with('0') && !text.ends_with('.') {
-        return Ok(text.into());
-    }
     let mut out = String::new();
     json::write_number(text, &mut out)?;
-    Ok(out.into())
+    Ok(out)
 }
 
 fn float<T: std::str::FromStr + Copy>(text: &str, is_normal: fn(T) -> bool) -> Result<T, String> {
@@ -125,4 +153,35 @@ fn from_float(x: f64, digits: i32) -> Result<String, String> {
 fn floor_quotient(dividend: i64, divisor: i64) -> Result<i64, String> {
     checked(divisor > 0 && dividend.unsigned_abs() < 10_u64.pow(16), (), "so large a dividend")?;
     Ok(dividend.div_euclid(divisor))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns all texts of up to `length` of these characters.
+    fn texts(characters: &str, length: usize) -> Vec<String> {
+        let shorter = if length == 0 { Vec::new() } else { texts(characters, length - 1) };
+        let longer = shorter.iter().flat_map(|text| characters.chars().map(move |last| format!("{text}{last}")));
+        longer.chain([String::new()]).collect()
+    }
+
+    #[test]
+    fn a_number_is_printed_if_printing_keeps_it() {
+        for text in texts("-.01e ", 6) {
+            assert_eq!(is_printed(&text), reprinted(&text).is_ok_and(|printed| printed == text), "{text}");
+        }
+    }
+
+    #[test]
+    fn ties_are_rounded_away_from_zero() {
+        for text in texts("-.0459", 6).iter().filter(|text| is_printed(text)) {
+            for scale in 0..4 {
+                let (exact, unit) = (long_decimal(text).unwrap(), 10_i128.pow(u32::from(TEXT_SCALE) - scale));
+                let rounded = rescale(text, scale as usize).unwrap();
+                assert_eq!(short_decimal(&rounded), Some((exact + exact.signum() * unit / 2) / unit * unit), "{text}");
+                assert!(parts(&rounded).unwrap().2.len() <= scale as usize && !rounded.ends_with('.'), "{text}");
+            }
+        }
+    }
 }

@@ -166,6 +166,7 @@ const INLINED_BYTES: usize = 12;
 ///
 /// # Safety
 /// `data` belongs to the flat `vector`, which has room for `row`, and the bytes are valid for its type.
+#[inline]
 unsafe fn write_bytes(bytes: &[u8], vector: ffi::duckdb_vector, data: *mut c_void, row: usize) {
     let length = bytes.len();
     // SAFETY: a short value fits into the element, and DuckDB copies a long one.
@@ -178,10 +179,11 @@ unsafe fn write_bytes(bytes: &[u8], vector: ffi::duckdb_vector, data: *mut c_voi
                 length as u64,
             );
         }
-        let mut string: ffi::duckdb_string_t = std::mem::zeroed();
-        string.value.inlined.length = length as u32;
-        bytes.as_ptr().copy_to_nonoverlapping(string.value.inlined.inlined.as_mut_ptr().cast(), length);
-        data.cast::<ffi::duckdb_string_t>().add(row).write(string);
+        // The value is built in place, because reading it back just after the copy would stall the processor.
+        let string = data.cast::<ffi::duckdb_string_t>().add(row);
+        string.write(std::mem::zeroed());
+        (*string).value.inlined.length = length as u32;
+        bytes.as_ptr().copy_to_nonoverlapping((&raw mut (*string).value.inlined.inlined).cast(), length);
     }
 }
 
@@ -194,6 +196,7 @@ impl Argument for &str {
 
 /// # Safety
 /// `data` belongs to a flat vector of strings or blobs that outlives the result, and `row` is not NULL.
+#[inline]
 pub unsafe fn bytes<'a>(data: *mut c_void, row: usize) -> &'a [u8] {
     // SAFETY: both variants begin with the length, which tells them apart.
     unsafe {
@@ -206,6 +209,7 @@ pub unsafe fn bytes<'a>(data: *mut c_void, row: usize) -> &'a [u8] {
 
 /// # Safety
 /// `validity` is the mask of a vector that has this row, or null if the vector has no NULLs.
+#[inline]
 pub unsafe fn is_valid(validity: *mut u64, row: usize) -> bool {
     // SAFETY: a validity mask has one bit for each row.
     validity.is_null() || unsafe { *validity.add(row / 64) } >> (row % 64) & 1 == 1
