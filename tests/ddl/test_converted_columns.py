@@ -6,6 +6,7 @@ A heap table is the oracle for PostgreSQL's scans and lookups, and for PyIceberg
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 import psycopg
@@ -156,12 +157,74 @@ def test_only_a_small_table_is_rewritten_at_once(lakes, lake, rows, kept):
         t.agree(*QUERIES[1:5], "SELECT ts FROM @ ORDER BY ts DESC LIMIT 3", "SELECT sum(id) FROM @ WHERE n BETWEEN 9 AND 99.5")
 
 
-@pytest.mark.parametrize("first", ["SET TimeZone = 'Asia/Tokyo'", "ALTER TABLE @ SET (partition_by = 'day(ts)')"])
-def test_another_time_zone_and_a_partition_column_need_a_rewrite(t, first):
-    t.db.execute(first.replace("@", t.name))
+def test_another_time_zone_needs_a_rewrite(t):
+    t.db.execute("SET TimeZone = 'Asia/Tokyo'")
     before = t.files()
     t.run(CONVERT)
     assert t.seen() and t.types() == AFTER and t.files().isdisjoint(before)
+
+
+def partitioned(t: Table, *layouts: str) -> None:
+    """Gives the table data files and delete files under each layout."""
+    for number, terms in enumerate(layouts, 1):
+        t.db.execute(f"ALTER TABLE {t.name} SET (partition_by = '{terms}')")
+        t.run(f"INSERT INTO @ SELECT {number}00 + i, timestamp '202{number}-03-01' + i / 2 * interval '1 month' FROM generate_series(0, 3) AS i")
+        t.run(f"DELETE FROM @ WHERE id = {number}00")
+
+
+def files_read(t: Table, condition: str) -> int:
+    (plan,) = t.db.execute(f"EXPLAIN (ANALYZE, VERBOSE, FORMAT JSON) SELECT sum(id) FROM {t.name} WHERE {condition}").fetchone()
+    return int(re.search(r"'Engine Files': (\d+)", str(plan))[1])
+
+
+def partition_sources(t: Table) -> list[str]:
+    table = t.load()
+    return [table.schema().find_column_name(field.source_id) for field in table.spec().fields]
+
+
+@pytest.mark.parametrize(
+    ("t", "layouts"), [("rest", ["ts", "month(ts)"]), ("embedded", ["day(ts)", "bucket(2, id), ts"]), ("default", ["bucket(4, ts)"])], indirect=["t"]
+)
+def test_a_partition_column_is_converted_without_new_files(t, layouts):
+    partitioned(t, *layouts)
+    sources = partition_sources(t)
+    for number, kind in enumerate(["timestamptz", "timestamp"]):
+        before = t.files()
+        t.run(f"ALTER TABLE @ ALTER ts TYPE {kind}")
+        assert t.files() == before
+        t.run(f"INSERT INTO @ VALUES (2{number}, '203{number}-01-01'); UPDATE @ SET n = {number} WHERE id = 102 + {number}")
+        for is_revealed in False, True:
+            assert t.seen() and (t.types()["ts"] == kind) == is_revealed and partition_sources(t) == sources
+            t.agree(*QUERIES[:5], "SELECT ts FROM @ WHERE ts IS NOT NULL ORDER BY ts DESC LIMIT 4")
+            assert files_read(t, f"ts = '203{number}-01-01'") == 1
+            moment = f"203{number}-01-01T00:00:00" + "+00:00" * (t.types()["ts"] == "timestamptz")
+            assert t.load().scan(f"ts = '{moment}'").to_arrow()["id"].to_pylist() == [20 + number]
+            t.compact()
+
+
+@with_lakes("rest", "embedded")
+def test_a_rollback_brings_back_files_of_the_former_partition_spec(t):
+    partitioned(t, "month(ts)")
+    current = f"SELECT snapshot_id FROM coldfront.snapshots('{t.name}') WHERE is_current"
+    (old,) = t.db.execute(current).fetchone()
+    t.run("ALTER TABLE @ ALTER ts TYPE timestamptz")
+    t.compact()
+    t.db.execute("SELECT coldfront.rollback_table(%s, %s)", [t.name, old])
+    assert "ts" in t.seen()
+    t.run("DELETE FROM @ WHERE id = 101")
+    assert "ts" in t.seen()
+
+
+@pytest.mark.parametrize("option", ["partition_by = 'day(ts), k'", "partition_by = 'day(ts)', sort_by = 'k, ts'"])
+def test_the_layout_of_a_table_with_a_converted_column_can_change(t, option):
+    t.run("ALTER TABLE @ ALTER ts TYPE timestamptz; ALTER TABLE @ ADD k int DEFAULT 5")
+    before = t.files()
+    t.db.execute(f"ALTER TABLE {t.name} SET (partition_by = 'year(ts)')")
+    assert t.files() == before
+    t.run("INSERT INTO @ VALUES (10, '2030-01-01'), (11, '2030-01-02'); DELETE FROM @ WHERE id = 1")
+    # Column k cannot stay hidden, so the statement reveals both.
+    t.db.execute(f"ALTER TABLE {t.name} SET ({option})")
+    assert t.seen()[-1] == "k" and t.types()["ts"] == "timestamptz" and partition_sources(t)[0] == "ts"
 
 
 def test_past_states_dropped_tables_and_dumps_have_the_values(t):
@@ -210,8 +273,7 @@ def test_files_are_pruned_by_the_former_field(t):
     t.run(CONVERT)
     t.run("INSERT INTO @ VALUES (11, '2040-01-01')")
     for _ in "before", "after":
-        plan = t.db.execute(f"EXPLAIN (ANALYZE, VERBOSE, FORMAT JSON) SELECT sum(id) FROM {t.name} WHERE ts BETWEEN '2029-01-01' AND '2031-01-01'").fetchone()
-        assert "'Engine Files': 1," in str(plan)
+        assert files_read(t, "ts BETWEEN '2029-01-01' AND '2031-01-01'") == 1
         t.compact()
 
 

@@ -40,6 +40,8 @@ class Migration:
         self.t, self.choices, self.last_id, self.names = t, choices, 9, (f"c{number}" for number in range(10**9))
         self.columns: dict[str, str] = {}
         self.sort_key: str | None = None
+        # Other engines cannot read the files of a partition spec whose column has been dropped.
+        self.partition_keys: set[str] = set()
         # The table `@_past` has the rows of this snapshot. It gets the same changes of columns, until one rewrites the files.
         self.past: int | None = None
 
@@ -49,9 +51,10 @@ class Migration:
             steps += [self.compact, self.abort, self.append_outside, self.restore, self.transaction, self.transaction]
             steps += [self.delete_outside] * (self.t.lake.name == "rest")
         steps += [self.add] * 3 * (len(self.columns) < COLUMNS_MAX)
-        steps += [self.update, self.update, self.rename, self.drop, self.index] * bool(self.columns)
+        steps += [self.update, self.update, self.rename, self.index] * bool(self.columns)
+        steps += [self.drop] * bool(self.columns.keys() - self.partition_keys)
         steps += [self.convert] * 4 * any(kind in NEW_TYPES for kind in self.columns.values())
-        steps += [self.sort] * any(kind.startswith("timestamp") for kind in self.columns.values())
+        steps += [self.sort, self.partition] * any(kind.startswith("timestamp") for kind in self.columns.values())
         step = self.choices.choice(steps)
         print("--", step.__name__)
         step()
@@ -92,10 +95,11 @@ class Migration:
         old, new = self.column(), next(self.names)
         self.columns[new] = self.columns.pop(old)
         self.sort_key = new if self.sort_key == old else self.sort_key
+        self.partition_keys = {new if key == old else key for key in self.partition_keys}
         self.alter(f"RENAME {old} TO {new}")
 
     def drop(self) -> None:
-        del self.columns[name := self.column()]
+        del self.columns[name := self.choices.choice(sorted(self.columns.keys() - self.partition_keys))]
         if self.sort_key == name:
             self.t.db.execute(f"ALTER TABLE {self.t.name} RESET (sort_by)")
             self.sort_key = None
@@ -104,6 +108,13 @@ class Migration:
     def sort(self) -> None:
         self.sort_key = self.column(lambda kind: kind.startswith("timestamp"))
         self.t.db.execute(f"ALTER TABLE {self.t.name} SET (sort_by = '{self.sort_key}')")
+
+    def partition(self) -> None:
+        key = self.choices.choice(sorted(self.partition_keys)) if len(self.partition_keys) > 1 else self.column(lambda kind: kind.startswith("timestamp"))
+        self.partition_keys.add(key)
+        terms = self.choices.choice(["{}", "day({})", "bucket(2, id), year({})", "bucket(3, {})"]).format(key)
+        print(terms)
+        self.t.db.execute(f"ALTER TABLE {self.t.name} SET (partition_by = '{terms}')")
 
     def index(self) -> None:
         self.run(f"CREATE INDEX ON @ ({self.column()})")

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use iceberg::spec::{NestedField, NestedFieldRef, PartitionSpec, Schema, SchemaRef, StructType, TableMetadata};
 
 use crate::metadata::conversions::file_schema;
+use crate::metadata::moved_specs::terms;
 
 /// Returns the schema of new files, amended with the source columns of `spec`. These have their types in `of`, or by default
 /// their latest types. Returns `None` if a source column cannot be found.
@@ -46,9 +47,6 @@ pub fn present_type(metadata: &TableMetadata, spec: &PartitionSpec) -> Option<St
 
 /// Returns the table's spec that partitions rows as `wanted` does. Their IDs differ if two writers have each added one.
 pub fn equivalent_spec<'a>(metadata: &'a TableMetadata, wanted: &PartitionSpec) -> Option<&'a PartitionSpec> {
-    let terms = |spec: &PartitionSpec| -> Vec<_> {
-        spec.fields().iter().map(|field| (field.source_id, field.transform)).collect()
-    };
     let specs = metadata.partition_spec_by_id(wanted.spec_id()).into_iter().chain(metadata.partition_specs_iter());
     specs.map(Arc::as_ref).find(|spec| terms(spec) == terms(wanted))
 }

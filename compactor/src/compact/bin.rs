@@ -201,8 +201,9 @@ impl Rewriter<'_> {
         let Some(spec) = self.metadata.partition_spec_by_id(bin.partition.spec_id) else { return Ok(()) };
         let present = opened.footer.schema();
         let identity = spec.fields().iter().filter(|field| field.transform == Transform::Identity);
+        let is_in_file = |id| present.fields().iter().any(|column| adapt::field_id(column) == Some(id));
         for field in identity {
-            if !present.fields().iter().any(|column| adapt::field_id(column) == Some(field.source_id)) {
+            if conversions::stored_id(self.metadata, field.source_id, is_in_file).is_none() {
                 return Err(Error::Refused(format!(
                     "{} has its partition column \"{}\" in the metadata only, which is not supported: \
                      compact with the engine that wrote it",

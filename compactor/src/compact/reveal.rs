@@ -28,7 +28,7 @@ pub async fn run(work: &mut Work<'_>, state: &mut State, done: &mut Done) -> Res
     loop {
         state.follow(work, work.load().await?).await?;
         let Some(remaining) = remaining(state) else { return Ok(claim.release().await?) };
-        let prepared = commit::reveal(&work.relation.id, &state.head, &remaining)?;
+        let prepared = commit::reveal(&reader, &work.relation.id, &state.head, &remaining).await?;
         if let Some(head) = commits.send::<Error>(prepared, claim.is_held()).await? {
             claim.release().await?;
             done.revealed_columns += hidden::field_ids(&state.head.metadata).len() - remaining.len();

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use coldfront_lake::metadata::{FullSchema, NewFile};
+use coldfront_lake::metadata::{NewFile, conversions};
 use iceberg::spec::{DataFileFormat, PartitionSpec, Schema, Struct, TableMetadata, Transform};
 
 use super::statistics::{Statistics, scalar};
@@ -33,7 +33,7 @@ impl DataFile {
     pub fn staged(metadata: &TableMetadata, new: &NewFile) -> Self {
         let unknown = PartitionSpec::unpartition_spec();
         let spec = metadata.partition_spec_by_id(new.spec_id).map_or(&unknown, |spec| spec);
-        Self::new(&metadata.full_schema(), spec, &new.file, metadata.last_sequence_number() + 1)
+        Self::new(&conversions::file_schema(metadata), spec, &new.file, metadata.last_sequence_number() + 1)
     }
 
     /// Describes a Parquet file whose partition and statistics are unknown.

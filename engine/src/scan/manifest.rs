@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use coldfront_lake::io::ObjectIo;
 use coldfront_lake::manifest::{self, ManifestContent};
-use coldfront_lake::metadata::FullSchema;
+use coldfront_lake::metadata::conversions;
 use coldfront_lake::{LakeError, Result};
 use iceberg::spec::{ManifestFile, TableMetadata};
 use twox_hash::XxHash64;
@@ -98,7 +98,7 @@ pub struct DataManifest {
 impl DataManifest {
     pub fn new(io: &TableIo, file: ManifestFile, metadata: &TableMetadata) -> Self {
         let spec = metadata.partition_spec_by_id(file.partition_spec_id);
-        let partitions = spec.map(|spec| Statistics::of_manifest(&file, &metadata.full_schema(), spec));
+        let partitions = spec.map(|spec| Statistics::of_manifest(&file, &conversions::file_schema(metadata), spec));
         Self { manifest: Manifest::new(io, file), partitions: partitions.unwrap_or_default(), outline: OnceLock::new() }
     }
 

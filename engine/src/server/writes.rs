@@ -34,6 +34,7 @@ impl Transaction {
             self.lake.require_writable(table, &context.metadata)?;
         }
         let (mut change, mut updates) = (RowChange::default(), Vec::new());
+        let layout_base = || txn::layout_base(table, &context.metadata, &write.actions);
         for action in &write.actions {
             match action {
                 Action::Insert(rows) => change.added.extend(self.insert(&context, rows)?),
@@ -68,8 +69,8 @@ impl Transaction {
                     session.indexes().remove_table(&context.metadata.uuid().to_string());
                     self.lake.drop_table(table, false)
                 }
-                Action::PartitionBy(terms) => updates.extend(txn::partition_by(table, &context.metadata, terms)?),
-                Action::SortBy(keys) => updates.extend(txn::sort_by(table, &context.metadata, keys)?),
+                Action::PartitionBy(terms) => updates.extend(txn::partition_by(table, &*layout_base()?, terms)?),
+                Action::SortBy(keys) => updates.extend(txn::sort_by(table, &*layout_base()?, keys)?),
                 Action::Metadata(update) => updates.push(serde_json::from_value(update.clone()).map_err(|cause| {
                     failure(sqlstate::INVALID_PARAMETER, format!("invalid update of Iceberg table {table}: {cause}"))
                 })?),

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
-use coldfront_lake::commit::copy_on_write;
+use coldfront_lake::commit::{self, copy_on_write};
 use coldfront_lake::read::Reader;
 use coldfront_lake::{LakeError, view};
 
@@ -35,9 +35,12 @@ impl LakeTransaction {
         let change = objects.wait(is_canceled, async {
             let paths =
                 view::lacking_defaults(&reader, &metadata).await?.iter().map(|file| file.path.clone()).collect();
-            copy_on_write::rewrite(&reader, &metadata, paths, self.write_options(table)).await
+            match copy_on_write::rewrite(&reader, &metadata, paths, self.write_options(table)).await? {
+                change if change.removed.is_empty() => commit::move_specs(&reader, &metadata).await,
+                change => Ok(Some(change)),
+            }
         })?;
-        if !change.removed.is_empty() {
+        if let Some(change) = change {
             self.change_files(table, change, is_canceled)?;
         }
         self.unfilled.remove(table);

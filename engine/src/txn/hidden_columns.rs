@@ -4,16 +4,18 @@
 //! rows, so it happens together with [copy-on-write](super::copy_on_write).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
+use coldfront_core::write::Action;
 use coldfront_lake::metadata::{FullSchema, NewFile, conversions, defaults, hidden};
 use coldfront_lake::read::Reader;
 use iceberg::TableUpdate;
 use iceberg::spec::{DataContentType, NestedField, TableMetadata};
 
-use super::{LakeTransaction, pending_defaults};
+use super::{LakeTransaction, layout, pending_defaults};
 use crate::error::failure;
 use crate::publish::change::{self, Applied, invalid};
 use crate::request::IsCanceled;
@@ -28,7 +30,7 @@ impl LakeTransaction {
     ) -> Result<Applied, Failure> {
         let sets_schema = updates.iter().any(|update| matches!(update, TableUpdate::SetCurrentSchema { .. }));
         // A partition spec and a sort order can only name stored columns.
-        if !sets_schema && !hidden::field_ids(metadata).is_disjoint(&updates.iter().flat_map(sources).collect()) {
+        if !sets_schema && names_hidden_column(metadata, &updates) {
             updates.splice(0..0, self.revelation(table, metadata)?);
         }
         let (current, mut updates) = change::apply(table, metadata, updates)?;
@@ -52,7 +54,7 @@ impl LakeTransaction {
 
     fn revelation(&mut self, table: &TableRef, metadata: &TableMetadata) -> Result<Vec<TableUpdate>, Failure> {
         self.unfilled.insert(table.clone());
-        hidden::hide(metadata, &metadata.full_schema(), &BTreeSet::new()).map_err(|cause| invalid(table, cause))
+        showing_all(table, metadata)
     }
 
     /// Reveals all columns of a table, whose files must then be filled.
@@ -109,6 +111,35 @@ impl LakeTransaction {
             Some("Retry the transaction after coldfront.fill_columns() or the compactor has written them.".into());
         Err(Failure { hint, ..failure(sqlstate::SERIALIZATION_FAILURE, message) })
     }
+}
+
+/// Returns the state for which the new layout of a request must be built. If it names a hidden column, then
+/// [`LakeTransaction::apply`] reveals all columns first, and the stand-ins of the others are gone.
+pub fn layout_base(
+    table: &TableRef,
+    metadata: &Arc<TableMetadata>,
+    actions: &[Action],
+) -> Result<Arc<TableMetadata>, Failure> {
+    let mut updates = Vec::new();
+    for action in actions {
+        match action {
+            Action::PartitionBy(terms) => updates.extend(layout::partition_by(table, metadata, terms)?),
+            Action::SortBy(keys) => updates.extend(layout::sort_by(table, metadata, keys)?),
+            _ => {}
+        }
+    }
+    match names_hidden_column(metadata, &updates) {
+        true => Ok(change::apply(table, metadata, showing_all(table, metadata)?)?.0),
+        false => Ok(Arc::clone(metadata)),
+    }
+}
+
+fn showing_all(table: &TableRef, metadata: &TableMetadata) -> Result<Vec<TableUpdate>, Failure> {
+    hidden::hide(metadata, &metadata.full_schema(), &BTreeSet::new()).map_err(|cause| invalid(table, cause))
+}
+
+fn names_hidden_column(metadata: &TableMetadata, updates: &[TableUpdate]) -> bool {
+    !hidden::field_ids(metadata).is_disjoint(&updates.iter().flat_map(sources).collect())
 }
 
 /// Returns the IDs of the columns that a new partition spec or sort order names.

@@ -3,6 +3,7 @@
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::{partition, sqlstate};
+use coldfront_lake::metadata::moved_specs::unused_name;
 use coldfront_lake::metadata::{FullSchema, columns, conversions};
 use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, PartitionField, PrimitiveType, Schema, TableMetadata, Transform};
@@ -19,17 +20,18 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
     let schema = metadata.full_schema();
     for text in terms {
         let (source, kind, transform) = resolve(table, &schema, text)?;
+        let source_id = conversions::ordering_id(metadata, source);
         // Iceberg requires that a field of an earlier spec keep its ID.
-        let (id, name) = match earlier().find(|field| field.source_id == source.id && field.transform == transform) {
+        let (id, name) = match earlier().find(|field| field.source_id == source_id && field.transform == transform) {
             Some(field) => (field.field_id, free_name(field, &schema)),
             None => {
                 last_id += 1;
                 let is_plain = transform == Transform::Identity && earlier().all(|field| field.name != source.name);
-                let derived = unused(format!("{}_{kind}_{last_id}", source.name), &schema);
+                let derived = unused_name(format!("{}_{kind}_{last_id}", source.name), &schema);
                 (last_id, if is_plain { source.name.clone() } else { derived })
             }
         };
-        fields.push(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}));
+        fields.push(json!({"source-id": source_id, "field-id": id, "name": name, "transform": transform}));
     }
     use_spec(table, metadata, &fields)
 }
@@ -50,18 +52,10 @@ fn free_name(field: &PartitionField, schema: &Schema) -> String {
         Some(column)
             if column != field.source_id || !matches!(field.transform, Transform::Identity | Transform::Void) =>
         {
-            unused(format!("{}_{}", field.name, field.field_id), schema)
+            unused_name(format!("{}_{}", field.name, field.field_id), schema)
         }
         _ => field.name.clone(),
     }
-}
-
-/// Extends the name of a partition field until no column has it.
-fn unused(mut name: String, schema: &Schema) -> String {
-    while schema.field_by_name_case_insensitive(&name).is_some() {
-        name.push('_');
-    }
-    name
 }
 
 fn use_spec(table: &TableRef, metadata: &TableMetadata, fields: &[Value]) -> Updates {
@@ -77,7 +71,7 @@ pub(super) fn first_spec(table: &TableRef, schema: &Schema, terms: &[String]) ->
     let fields = terms.iter().zip(1000..).map(|(text, id)| {
         let (source, kind, transform) = resolve(table, schema, text)?;
         let prefix = transform.to_string().replace(['[', ']'], "_").replace("bucket", &kind);
-        let name = unused(format!("{prefix}_{}_{}", source.name, source.id), schema);
+        let name = unused_name(format!("{prefix}_{}_{}", source.name, source.id), schema);
         Ok(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}))
     });
     fields.collect()

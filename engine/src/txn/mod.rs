@@ -37,6 +37,7 @@ use crate::runtime;
 use crate::staging::Staging;
 use changes::{Change, ChangeList};
 pub use commit::Prepared;
+pub use hidden_columns::layout_base;
 pub use layout::{partition_by, sort_by};
 pub use rows::{DataWriter, RowChange};
 pub use schema::alter_schema;

@@ -46,7 +46,7 @@ pub fn alter_schema(
             }
             ColumnChange::Drop(name) => {
                 let at = existing(name, sqlstate::SYNTAX_OR_ACCESS)?;
-                let id = fields.remove(at).id;
+                let id = conversions::ordering_id(metadata, &fields.remove(at));
                 if metadata.default_partition_spec().fields().iter().any(|field| field.source_id == id) {
                     let problem = "cannot be dropped, because the partition spec refers to it";
                     return Err(refuse(sqlstate::FEATURE_NOT_SUPPORTED, name, problem));
@@ -76,7 +76,9 @@ pub fn alter_schema(
                 }
                 last_id += 1;
                 let field = Arc::new(NestedField { id: last_id, field_type: kind.into(), ..(*fields[at]).clone() });
-                hiding.convert(&fields[at], &field, *keeps_stand_in);
+                // A sort order can only name a stored field.
+                let is_sort_key = metadata.default_sort_order().fields.iter().any(|key| key.source_id == fields[at].id);
+                hiding.convert(&fields[at], &field, *keeps_stand_in || is_sort_key);
                 fields[at] = field;
             }
         }

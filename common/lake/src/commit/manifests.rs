@@ -8,7 +8,7 @@ use iceberg::spec::{
 
 use crate::error::{LakeError, Result};
 use crate::manifest::{Layout, ManifestContent, file_count};
-use crate::metadata::NewFile;
+use crate::metadata::{NewFile, moved_specs};
 use crate::order::OrderKey;
 use crate::partition_schema::{equivalent_spec, schema_of};
 
@@ -147,7 +147,15 @@ impl<'a> NewManifests<'a> {
         })
     }
 
+    /// Returns the layout for the [successor](moved_specs) of a spec, if it has one.
+    fn moved(&self, former: &Layout) -> Option<Layout> {
+        let spec = moved_specs::successor(self.metadata, &former.spec)?.clone();
+        let schema = schema_of(self.metadata, &spec, Some(&former.schema))?;
+        Some(Layout { partition_type: spec.partition_type(&schema).ok()?, schema, spec, ..former.clone() })
+    }
+
     fn group(&mut self, layout: Layout) -> &mut Group {
+        let layout = self.moved(&layout).unwrap_or(layout);
         // One spec has several partition types if a source column was promoted.
         let existing = self.groups.iter().position(|Group { layout: other, .. }| {
             (other.content, other.spec.spec_id(), &other.partition_type, other.has_sort_orders)

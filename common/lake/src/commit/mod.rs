@@ -23,7 +23,7 @@ use crate::catalog::{Catalog, TableCommit, TableId};
 use crate::error::{InIceberg, LakeError, Result};
 use crate::io;
 use crate::metadata::summary::Totals;
-use crate::metadata::{FullSchema, Loaded, NewFile, hidden};
+use crate::metadata::{FullSchema, Loaded, NewFile, hidden, moved_specs};
 use crate::read::{ManifestContent, Reader};
 
 /// A change to the files of a table.
@@ -140,12 +140,19 @@ pub fn expire(head: &Loaded, snapshots: &[i64], refs: &[String]) -> Prepared {
     Prepared { snapshot_id: metadata.current_snapshot_id().unwrap_or(-1), requirements, updates, written: Vec::new() }
 }
 
+/// Returns the change that only lists the files under the [successors](moved_specs) of their specs, if any needs that.
+pub async fn move_specs(reader: &Reader, metadata: &TableMetadata) -> Result<Option<Change>> {
+    let is_needed = !moved_specs::superseded(metadata).is_empty()
+        && !snapshot::with_superseded_specs(metadata, &reader.current_manifests(metadata).await?).is_empty();
+    Ok(is_needed.then(|| Change { operation: Some(Operation::Replace), ..Change::default() }))
+}
+
 /// Builds a commit that reveals the [hidden] columns of a table, except for those with these IDs.
-pub fn reveal(table: &TableId, head: &Loaded, except: &BTreeSet<i32>) -> Result<Prepared> {
+pub async fn reveal(reader: &Reader, table: &TableId, head: &Loaded, except: &BTreeSet<i32>) -> Result<Prepared> {
     let metadata = &head.metadata;
     hidden::check(&table.to_string(), metadata)?;
     // Another engine may have appended a file without these columns, or added a column of its own.
-    let requirements = vec![
+    let mut requirements = vec![
         TableRequirement::UuidMatch { uuid: metadata.uuid() },
         TableRequirement::RefSnapshotIdMatch {
             r#ref: MAIN_BRANCH.to_owned(),
@@ -154,14 +161,21 @@ pub fn reveal(table: &TableId, head: &Loaded, except: &BTreeSet<i32>) -> Result<
         TableRequirement::CurrentSchemaIdMatch { current_schema_id: metadata.current_schema_id() },
         TableRequirement::LastAssignedFieldIdMatch { last_assigned_field_id: metadata.last_column_id() },
         TableRequirement::DefaultSortOrderIdMatch { default_sort_order_id: metadata.default_sort_order_id() },
+        TableRequirement::DefaultSpecIdMatch { default_spec_id: metadata.default_partition_spec_id() },
     ];
-    let updates = hidden::hide(metadata, &metadata.full_schema(), except)?;
-    Ok(Prepared {
-        snapshot_id: metadata.current_snapshot_id().unwrap_or(-1),
-        requirements,
-        updates,
-        written: Vec::new(),
-    })
+    let mut updates = hidden::hide(metadata, &metadata.full_schema(), except)?;
+    if updates.iter().any(|update| matches!(update, TableUpdate::AddSpec { .. })) {
+        let last_assigned_partition_id = metadata.last_partition_id();
+        requirements.push(TableRequirement::LastAssignedPartitionIdMatch { last_assigned_partition_id });
+    }
+    let revealed = advance(head, &updates)?;
+    let Some(change) = move_specs(reader, &revealed.metadata).await? else {
+        let snapshot_id = metadata.current_snapshot_id().unwrap_or(-1);
+        return Ok(Prepared { snapshot_id, requirements, updates, written: Vec::new() });
+    };
+    let moved = build(reader, table, &revealed, change).await?;
+    updates.extend(moved.updates);
+    Ok(Prepared { requirements, updates, ..moved })
 }
 
 /// Returns a random number that is not negative.

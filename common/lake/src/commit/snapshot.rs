@@ -18,7 +18,7 @@ use crate::error::{LakeError, Result};
 use crate::io;
 use crate::manifest::{self, referenced_data_file};
 use crate::metadata::summary::{self, ONLY_NEW_FILES, RESTORED_SNAPSHOT, Totals};
-use crate::metadata::{Loaded, now_ms, writable};
+use crate::metadata::{Loaded, moved_specs, now_ms, writable};
 use crate::read::Reader;
 use crate::store::object_url;
 
@@ -61,6 +61,7 @@ pub(super) async fn build_unchecked(
         if change.removed.is_empty() {
             change.rewritten.extend(super::merge::choose(metadata, &manifests));
         }
+        change.rewritten.extend(with_superseded_specs(metadata, &manifests));
         if let Some(path) = draft.carry_over(reader, manifests, &change).await?.iter().next() {
             return Err(LakeError::Conflict { what: format!("file {path} of {table}") });
         }
@@ -104,6 +105,12 @@ pub(super) async fn build_unchecked(
     let (files, row_ids) = draft.encode(metadata, &snapshot(0))?;
     let written = upload(reader, files).await?;
     Ok(prepare(head, snapshot(row_ids), written))
+}
+
+/// Returns the paths of the manifests whose spec has a [successor](moved_specs).
+pub(super) fn with_superseded_specs(metadata: &TableMetadata, manifests: &[ManifestFile]) -> Vec<String> {
+    let specs = moved_specs::superseded(metadata);
+    manifests.iter().filter(|it| specs.contains(&it.partition_spec_id)).map(|it| it.manifest_path.clone()).collect()
 }
 
 /// The manifests of the snapshot that is being built.

@@ -6,7 +6,8 @@
 //!
 //! While the new field is hidden, a former one may stay in the stored schema as its *stand-in*. Other engines then go on
 //! reading and writing the column with its former type. Every file has the stand-in, and a file that has both fields has
-//! the same values in them, so a program that knows only the stand-in loses nothing.
+//! the same values in them, so a program that knows only the stand-in loses nothing. Sort orders and
+//! [partition specs](super::moved_specs) name the stand-in until the new field is revealed.
 
 use std::sync::Arc;
 
@@ -35,17 +36,16 @@ pub fn stored_id(metadata: &TableMetadata, field_id: i32, is_in_file: impl Fn(i3
 
 /// Returns the type to which a field can be converted without new files.
 pub fn target_type(metadata: &TableMetadata, field: &NestedField) -> Option<PrimitiveType> {
-    // A file keeps its partition spec when it is rewritten, so the source of a spec could never be dropped.
-    let mut partitions = metadata.partition_specs_iter().flat_map(|spec| spec.fields());
-    if field.required || partitions.any(|partition| partition.source_id == field.id) {
+    if field.required {
         return None;
     }
-    let is_sort_key = metadata.default_sort_order().fields.iter().any(|key| key.source_id == field.id);
+    let mut partitions = metadata.partition_specs_iter().flat_map(|spec| spec.fields());
+    let is_partitioned = partitions.any(|partition| partition.source_id == field.id);
     match field.field_type.as_primitive_type()? {
         PrimitiveType::Timestamp => Some(PrimitiveType::Timestamptz),
         PrimitiveType::Timestamptz => Some(PrimitiveType::Timestamp),
-        // Text has another order. DuckDB needs a digit before the point to print a decimal as PostgreSQL does.
-        PrimitiveType::Decimal { scale: ..38, .. } if !is_sort_key => Some(PrimitiveType::String),
+        // Text has other partitions. DuckDB needs a digit before the point to print a decimal as PostgreSQL does.
+        PrimitiveType::Decimal { scale: ..38, .. } if !is_partitioned => Some(PrimitiveType::String),
         _ => None,
     }
 }

@@ -13,7 +13,7 @@ use iceberg::TableUpdate;
 use iceberg::spec::{NestedField, NestedFieldRef, Schema, SchemaRef, SortOrder, TableMetadata, TableMetadataBuilder};
 use serde_json::json;
 
-use super::conversions;
+use super::{conversions, moved_specs};
 use crate::error::{InIceberg, LakeError, Result};
 
 /// The fields of the hidden columns, as a JSON array.
@@ -127,12 +127,12 @@ pub fn hide(metadata: &TableMetadata, full: &Schema, ids: &BTreeSet<i32>) -> Res
     };
     let visible = all.iter().filter(|field| !former.contains(&field.id)).filter_map(shown).collect();
     let visible = with_fields(full, visible).in_iceberg("the table's schema")?;
-    let sorting = follow_sort_keys(metadata, &visible);
+    let layout = [follow_sort_keys(metadata, &visible), moved_specs::add_successors(metadata, &visible)].concat();
     let mut updates = match is_same_schema(&visible, metadata.current_schema()) {
         true => Vec::new(),
         false => make_current(metadata, visible),
     };
-    updates.extend(sorting);
+    updates.extend(layout);
     updates.push(match hidden.is_empty() {
         true => TableUpdate::RemoveProperties { removals: vec![PROPERTY.into(), REQUEST_PROPERTY.into()] },
         false => TableUpdate::SetProperties { updates: HashMap::from([(PROPERTY.into(), json!(hidden).to_string())]) },
