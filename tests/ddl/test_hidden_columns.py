@@ -78,7 +78,6 @@ def test_the_server_fills_files_only_for_a_reader_or_on_request():
                 wait_until("the compactor", lambda: t.db.execute(visited).fetchone()[0])
                 assert t.files() == before and name not in t.seen()
                 t.db.execute(f"SET ROLE shop; {cause}; RESET ROLE")
-                t.run("INSERT INTO @ (id) SELECT max(id) + 1 FROM @" if name == "b" else "SELECT")
                 wait_until("the column", lambda name=name: name in t.load().schema().column_names)
                 t.seen()
             assert t.db.execute("SELECT coldfront.fill_columns(%s)", [t.name]).fetchone() == (None,)

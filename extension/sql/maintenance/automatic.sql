@@ -68,14 +68,15 @@ BEGIN
     RETURN QUERY
       -- An idle server runs this query too, so it calls no function for a table without a due task.
       WITH due AS MATERIALIZED (
-        SELECT v.iceberg_table, array_agg(t.task) AS tasks, coalesce(n.version, '') AS version,
-               min(r.finished_at) AS last_run
+        SELECT v.iceberg_table, array_agg(t.task) AS tasks, state.version, min(r.finished_at) AS last_run
           FROM coldfront.tiered_views AS v
           LEFT JOIN coldfront.maintenance_config AS c USING (schema_name, table_name)
           LEFT JOIN coldfront.compacted_version AS seen ON seen.iceberg_table = v.iceberg_table
           LEFT JOIN coldfront._table_versions() AS n ON n.iceberg_table = v.iceberg_table
+          -- The first reader makes the compactor fill the hidden columns, although no table has changed.
+         CROSS JOIN concat(n.version, (SELECT ' with readers' WHERE coldfront._has_other_readers())) AS state (version)
          CROSS JOIN LATERAL (SELECT coalesce(extract(epoch FROM c.snapshot_age)::float8, v_window) / 7,
-                                    CASE WHEN seen.version = coalesce(n.version, '') THEN v_day ELSE 0 END)
+                                    CASE WHEN seen.version = state.version THEN v_day ELSE 0 END)
                     AS p (expiry, compaction)
          CROSS JOIN LATERAL (VALUES ('compact', c.compact_schedule, p.compaction),
                                     ('rewrite-manifests', c.manifests_schedule, greatest(p.compaction, 10 * v_nap)),
@@ -96,7 +97,7 @@ BEGIN
            -- The compactor would postpone these, and they would then not be due for another day.
            AND (t.task NOT IN ('metadata', 'orphans') OR NOT (SELECT coldfront._is_new_run()))
            AND (t.task <> 'compact' OR NOT (SELECT coldfront._pass_needs_the_room()))
-         GROUP BY v.iceberg_table, n.version)
+         GROUP BY v.iceberg_table, state.version)
       SELECT d.iceberg_table, d.tasks, d.version
         FROM due AS d
        WHERE (SELECT coldfront._is_self_maintained(v) FROM coldfront.tiered_views AS v
