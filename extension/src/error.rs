@@ -2,6 +2,8 @@
 //!
 //! Internal functions return [`Error`]; only [`Error::raise`] passes one to `ereport`.
 
+pub mod rewrite_notice;
+
 use coldfront_core::{frame::Failure, sqlstate};
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys::panic::ErrorReport};
 

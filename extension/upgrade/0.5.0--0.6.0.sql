@@ -37,6 +37,9 @@ DROP FUNCTION IF EXISTS coldfront._unguarded(text), coldfront._on_heap_part(oid,
 -- The function that replaces these truncates the table too.
 DROP FUNCTION IF EXISTS coldfront._emptied_indexes(), coldfront._shrink_indexes(oid);
 DROP FUNCTION IF EXISTS coldfront._drop_cold_tier(text, text, boolean, text, boolean);
+-- The first of these gains arguments, and the second no longer decides whether it applies.
+DROP FUNCTION IF EXISTS coldfront._mirror_table(regclass, jsonb, text[], text[], boolean),
+    coldfront._defer_default(regclass, name, bytea);
 -- One assessment has replaced these, and the others gain a result column.
 DROP FUNCTION IF EXISTS coldfront._choose_time_column, coldfront._advised_obstacles, coldfront._prefers_partitions,
     coldfront._report_hot_indexes, coldfront._do_advise_table, coldfront._advise_table, coldfront._advise_tables;

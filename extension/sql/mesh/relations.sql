@@ -22,7 +22,7 @@ CREATE OR REPLACE FUNCTION coldfront._grants(p_relation regclass) RETURNS jsonb
 $$;
 
 -- Returns what keeps a table from being shared, or NULL.
--- The other servers would enforce neither its foreign keys nor its bounds.
+-- The other servers would enforce neither its foreign keys nor its bounds, and would store its virtual columns.
 CREATE OR REPLACE FUNCTION coldfront._sharing_obstacle(p_table regclass) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('foreign key %I of table %s', conname, conrelid::regclass)
@@ -32,6 +32,10 @@ CREATE OR REPLACE FUNCTION coldfront._sharing_obstacle(p_table regclass) RETURNS
     SELECT format('inheritance of table %s from %s', inhrelid::regclass, inhparent::regclass)
       FROM pg_inherits
      WHERE p_table IN (inhrelid, inhparent)
+    UNION ALL
+    SELECT format('virtual column %I of table %s', attname, p_table)
+      FROM pg_attribute
+     WHERE attrelid = p_table AND attgenerated = 'v' AND NOT attisdropped
      ORDER BY 1 LIMIT 1;
 $$;
 

@@ -2,6 +2,7 @@
 
 -- Other engines need the values of generated columns, so those of a new Iceberg table are stored. That is not possible
 -- if the table has rows, or inherits the column. A tiered table, which begins as a heap table, keeps virtual columns.
+-- For a column that is added later, see extension/src/ddl/virtual_columns.rs.
 CREATE OR REPLACE FUNCTION coldfront._check_real_columns(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -15,7 +16,8 @@ BEGIN
     UPDATE pg_attribute SET attgenerated = 's'
      WHERE attrelid = p_table AND attgenerated = 'v' AND attinhcount = 0 AND pg_relation_size(p_table) = 0
        AND coldfront._entry_of(p_table) IS NULL;
-    SELECT min(attname) INTO v_virtual FROM pg_attribute WHERE attrelid = p_table AND attgenerated = 'v';
+    SELECT min(attname) INTO v_virtual FROM pg_attribute
+     WHERE attrelid = p_table AND attgenerated = 'v' AND (NOT attislocal OR coldfront._entry_of(p_table) IS NULL);
     IF v_virtual IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: table % cannot have the virtual generated column "%"', p_table, v_virtual
             USING ERRCODE = '0A000', HINT = 'Declare the column as STORED, or use coldfront.tier_table().';

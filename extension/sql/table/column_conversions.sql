@@ -16,21 +16,34 @@ CREATE OR REPLACE FUNCTION coldfront._converted_columns(p_table regclass)
      WHERE NOT coldfront._stores_alike(c.type, t.type);
 $$;
 
--- Returns the new Iceberg types of those columns if the engine can convert all of them, and otherwise NULL. The files
--- of an adopted table may lack the field IDs by which it would find the former values.
-CREATE OR REPLACE FUNCTION coldfront._convertible_types(p_table regclass) RETURNS text[]
+-- Returns for each column that the engine cannot convert on reading the reason, or NULL if there is no such column.
+-- In a mesh and in an adopted table, that is true of every change except for Iceberg's promotions.
+CREATE OR REPLACE FUNCTION coldfront._conversion_obstacles(p_table regclass, p_is_shared boolean) RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_entry       coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_description jsonb;
+    v_reason      text;
 BEGIN
-    IF (coldfront._table(v_entry)).is_adopted IS NOT FALSE THEN
-        RETURN NULL;
-    END IF;
     PERFORM coldfront._lock_to_redefine(v_entry);
-    RETURN (SELECT array_agg(c.iceberg_type)
-              FROM coldfront._describe_lake_table(v_entry.iceberg_table) AS d,
-                   coldfront._converted_columns(p_table) AS c
-            HAVING bool_and(d ->> 'format_version' = '2' AND (d -> 'conversions' ->> c.name = c.iceberg_type) IS TRUE));
+    v_description := coldfront._describe_lake_table(v_entry.iceberg_table);
+    v_reason := coalesce(coldfront._hiding_obstacle(v_description, p_is_shared),
+                         CASE WHEN (coldfront._table(v_entry)).is_adopted IS NOT FALSE
+                              THEN 'The files of an adopted table may store the column without its field ID, '
+                                   'or with another type.' END);
+    IF p_is_shared OR (coldfront._table(v_entry)).is_adopted IS NOT FALSE THEN
+        RETURN (SELECT jsonb_object_agg(name, v_reason) FROM unnest(coldfront._retyped_columns(p_table)) AS name);
+    END IF;
+    RETURN (SELECT jsonb_object_agg(name, reason) FILTER (WHERE reason IS NOT NULL)
+              FROM coldfront._converted_columns(p_table) AS c
+              JOIN coldfront._columns(coldfront._foreign_table(v_entry.foreign_table)) AS o USING (name),
+                   coalesce(v_reason, CASE
+                       WHEN v_description -> 'conversions' ->> name = c.iceberg_type THEN NULL
+                       WHEN c.iceberg_type IS DISTINCT FROM 'string'
+                            OR coldfront._base_type(o.type) = 'numeric(38,38)'
+                           THEN format('The lake stores %s and %s differently.', o.type, c.type)
+                       ELSE 'The new type is stored as a string, which has other partitions, and partition_by names '
+                            'the column or has named it.' END) AS reason);
 END
 $$;
 

@@ -31,32 +31,46 @@ CREATE OR REPLACE FUNCTION coldfront._default_marker(p_foreign_table name, p_col
                   coldfront._cold_name(p_foreign_table), p_column);
 $$;
 
--- Records the default of a new column in the table's metadata, and hides the column from other engines. Returns false
--- if the rows have to be updated instead.
-CREATE OR REPLACE FUNCTION coldfront._defer_default(p_table regclass, p_column name, p_value bytea) RETURNS boolean
+-- Returns why a table can have no hidden column, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._hiding_obstacle(p_description jsonb, p_is_shared boolean) RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN p_is_shared
+                    THEN 'Another server of the mesh may run a release that would not find the values in older files.'
+                WHEN p_description ->> 'format_version' <> '2'
+                    THEN format('The compactor cannot fill the files later, because the table has format version %s.',
+                                p_description ->> 'format_version') END;
+$$;
+
+-- Returns why the data files must get the default of a new column at once, or NULL.
+CREATE OR REPLACE FUNCTION coldfront._default_obstacle(p_table regclass, p_column name, p_is_shared boolean)
+    RETURNS text LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(
+               coldfront._hiding_obstacle(d, p_is_shared),
+               CASE WHEN (coldfront._table(v)).is_adopted IS NOT FALSE
+                         AND NOT current_setting('coldfront.defer_defaults')::boolean
+                        THEN 'Automatic maintenance would not fill the files later, because the table was adopted.'
+                    WHEN NOT EXISTS (SELECT FROM jsonb_array_elements(d -> 'columns') AS f
+                                      WHERE coldfront._column_of_alias(f ->> 'name') = p_column AND 'string' IN (
+                                                jsonb_typeof(f -> 'type'), jsonb_typeof(f -> 'type' -> 'element')))
+                        THEN 'A default that is stored as a struct cannot be recorded in the table''s metadata.' END)
+      FROM coldfront._entry_of(p_table) AS v, coldfront._describe_lake_table(v.iceberg_table) AS d;
+$$;
+
+-- Records the default of a new column in the table's metadata, and hides the column from other engines.
+CREATE OR REPLACE FUNCTION coldfront._defer_default(p_table regclass, p_column name, p_value bytea) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
     v_field  jsonb;
     v_hidden jsonb;
 BEGIN
-    -- Automatic maintenance leaves an adopted table alone, so its other readers would wait for a manual compaction.
-    IF (coldfront._table(v_entry)).is_adopted IS NOT FALSE
-       AND NOT current_setting('coldfront.defer_defaults')::boolean THEN
-        RETURN false;
-    END IF;
-    SELECT f, coalesce((d -> 'properties' ->> 'coldfront.hidden-columns')::jsonb, '[]') INTO v_field, v_hidden
+    SELECT f, coalesce((d -> 'properties' ->> 'coldfront.hidden-columns')::jsonb, '[]') INTO STRICT v_field, v_hidden
       FROM coldfront._describe_lake_table(v_entry.iceberg_table) AS d, jsonb_array_elements(d -> 'columns') AS f
-     WHERE coldfront._column_of_alias(f ->> 'name') = p_column AND d ->> 'format_version' = '2'
-       AND 'string' IN (jsonb_typeof(f -> 'type'), jsonb_typeof(f -> 'type' -> 'element'));
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
+     WHERE coldfront._column_of_alias(f ->> 'name') = p_column;
     PERFORM coldfront._lake_action(v_entry.iceberg_table, 'set_properties', jsonb_build_object(
         'coldfront.initial-default.' || (v_field ->> 'id'), encode(p_value, 'hex'),
         'coldfront.hidden-columns', (v_hidden || v_field)::text));
     PERFORM coldfront._ddl(p_table, coldfront._default_marker(v_entry.foreign_table, p_column));
-    RETURN true;
 END
 $$;
 

@@ -21,17 +21,19 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._column_list_of(p_relation regclass) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
     SELECT array_to_string(
-        ARRAY(SELECT concat_ws(' ', quote_ident(name), coldfront._declared_type(p_relation, name),
-                               'COLLATE ' || "collation",
-                               CASE WHEN generated THEN format('GENERATED ALWAYS AS (%s) STORED', e)
-                                    ELSE 'DEFAULT ' || e END,
+        ARRAY(SELECT concat_ws(' ', quote_ident(attname), coldfront._declared_type(p_relation, attname),
+                               coldfront._collate(atttypid, attcollation),
+                               CASE attgenerated WHEN 's' THEN format('GENERATED ALWAYS AS (%s) STORED', e)
+                                                 WHEN 'v' THEN format('GENERATED ALWAYS AS (%s) VIRTUAL', e)
+                                                 ELSE 'DEFAULT ' || e END,
                                -- From PostgreSQL 18 on, NOT NULL is a constraint with a name.
-                               CASE WHEN not_null AND current_setting('server_version_num')::integer < 180000
+                               CASE WHEN attnotnull AND current_setting('server_version_num')::integer < 180000
                                     THEN 'NOT NULL' END)
-                FROM coldfront._columns(p_relation), coldfront._column_expression(p_relation, name) AS e
-               WHERE name <> coldfront._filler_column() OR coldfront._is_real(p_relation)
-                  OR (SELECT count(*) > 1 FROM coldfront._columns(p_relation))
-               ORDER BY "position")
+                FROM pg_attribute, coldfront._column_expression(p_relation, attname) AS e
+               WHERE attrelid = p_relation AND attnum > 0 AND NOT attisdropped
+                 AND (attname <> coldfront._filler_column() OR coldfront._is_real(p_relation)
+                      OR (SELECT count(*) > 1 FROM coldfront._columns(p_relation)))
+               ORDER BY attnum)
         || ARRAY(SELECT format('CONSTRAINT %I %s', conname, coldfront._constraint_definition(oid))
                    FROM pg_constraint
                   WHERE conrelid = p_relation AND contype IN ('c', 'n') AND convalidated), ', ');

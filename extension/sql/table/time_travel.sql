@@ -49,10 +49,10 @@ DECLARE
     v_rule record;
 BEGIN
     PERFORM coldfront._require_exact_definition(p_cold);
-    FOR v_rule IN SELECT '23502' AS state, format('column "%s" would contain null values', name) AS problem,
-                         format('%I IS NOT DISTINCT FROM NULL', name) AS violated_by
-                    FROM coldfront._columns(p_cold)
-                   WHERE not_null
+    FOR v_rule IN SELECT '23502' AS state, format('column "%s" would contain null values', attname) AS problem,
+                         format('%I IS NOT DISTINCT FROM NULL', attname) AS violated_by
+                    FROM pg_attribute
+                   WHERE attrelid = p_cold AND attnum > 0 AND attnotnull AND NOT attisdropped
                   UNION ALL
                   SELECT '23514', format('check constraint "%s" would be violated', conname),
                          format('NOT (%s)', coldfront._expression_text(conbin, conrelid))

@@ -19,7 +19,9 @@ pub fn keeps_stored_values(from: Type, to: Type) -> bool {
     let is_same = old == new && Storage::of(from.0, from.1) == Storage::of(to.0, to.1);
     let (from, to) = (base_type(from.0, from.1), base_type(to.0, to.1));
     // Other types can share their values but not their text, as cidr and inet do.
-    let is_verbatim = |ty: ColumnType, base: Oid| ty != ColumnType::Bpchar && matches!(category(base), b'S' | b'V');
+    let is_verbatim = |ty: ColumnType, base: Oid| {
+        ty != ColumnType::Bpchar && (base == pg_sys::XMLOID || matches!(category(base), b'S' | b'V'))
+    };
     (is_same || (is_verbatim(old, from.0) && is_verbatim(new, to.0))) && is_relabeling(from, to)
 }
 
@@ -45,7 +47,9 @@ fn is_relabeling(from: Type, to: Type) -> bool {
         let (context, form) = (COERCION_ASSIGNMENT, COERCE_IMPLICIT_CAST);
         let cast = pg_sys::coerce_to_target_type(state, column, from.0, to.0, to.1, context, form, -1);
         // Planning would inline a user's cast function, and run the calls in it with the caller's privileges.
-        if cast.is_null() || !pg_sys::IsBinaryCoercible(from.0, to.0) {
+        // The binary cast of xml is built in too, although it is not implicit.
+        let is_xml_text = from.0 == pg_sys::XMLOID && [pg_sys::TEXTOID, pg_sys::VARCHAROID].contains(&to.0);
+        if cast.is_null() || !(is_xml_text || pg_sys::IsBinaryCoercible(from.0, to.0)) {
             return false;
         }
         // Planning also folds the constraints of a domain.

@@ -12,7 +12,7 @@ use arrow_array::{
 };
 use arrow_schema::DataType;
 use coldfront_core::{
-    frame::Scope,
+    frame::{Scope, TableStats},
     sqlstate,
     types::ColumnType,
     write::{Action, RowIds, Written},
@@ -27,7 +27,7 @@ use crate::{
         write::Column,
     },
     engine::{query, row_batches::RowBatches, session, transaction::Write, write},
-    error::{Error, OrRaise, Result},
+    error::{Error, OrRaise, Result, rewrite_notice},
     gucs, mesh,
     pg::{
         catalog::{self, ColdTable},
@@ -52,39 +52,72 @@ pub(super) struct ColumnDefault {
     pub typmod: i32,
 }
 
-/// The lake has the new columns, and the table has no delta.
+/// The lake has the new columns, and the delta has no tombstones.
 pub(super) fn apply(table: pg_sys::Oid, foreign_table: pg_sys::Oid, mut defaults: Vec<ColumnDefault>) {
-    let defer = |default: &ColumnDefault| {
-        let query = "SELECT coldfront._defer_default($1::pg_catalog.regclass, $2::pg_catalog.name, $3)";
-        call(table, query, &[default.name.as_str().into(), serialize(default)?.into()])
-    };
+    if defaults.is_empty() {
+        return;
+    }
     let cold = catalog::cold_table(foreign_table);
-    if !defaults.is_empty() && should_defer(table, &cold, false) {
-        defaults.retain(|default| defer(default) != Some(true));
+    let size = ColdSize::of(table, &cold);
+    if size.has_rows() {
+        let should_defer = size.should_defer(table, false);
+        defaults.retain(|default| match deferrable_value(table, default) {
+            Ok(value) if should_defer => {
+                let query = "SELECT coldfront._defer_default($1::pg_catalog.regclass, $2::pg_catalog.name, $3)";
+                call::<()>(table, query, &[default.name.as_str().into(), value.into()]);
+                false
+            }
+            Ok(_) => true,
+            Err(reason) => {
+                rewrite_notice::for_column(&cold.relation, &default.name, &reason);
+                true
+            }
+        });
     }
     if !defaults.is_empty() {
-        fill(table, &cold, &defaults).map_err(|error| error.on_relation(&cold.relation)).or_raise();
+        fill(table, &cold, &defaults, &size).map_err(|error| error.on_relation(&cold.relation)).or_raise();
     }
 }
 
-/// Other engines get a new column at once if that costs little. The other servers of a mesh may run a release that does
-/// not know hidden columns.
-///
-/// With `hides_existing_column`, a small table is rewritten even without other engines, because raw SQL and unforeseen clients
-/// may depend on that column.
-pub(super) fn should_defer(table: pg_sys::Oid, cold: &ColdTable, hides_existing_column: bool) -> bool {
-    if is_new(table) || mesh::is_member() {
-        return false;
+/// Returns the value to record, or the reason why the files must get it at once.
+fn deferrable_value(table: pg_sys::Oid, default: &ColumnDefault) -> std::result::Result<Vec<u8>, String> {
+    let query = "SELECT coldfront._default_obstacle($1::pg_catalog.regclass, $2::pg_catalog.name, $3)";
+    call::<String>(table, query, &[default.name.as_str().into(), mesh::is_member().into()]).map_or(Ok(()), Err)?;
+    match serialize(default) {
+        Some(value) if value.len() <= VALUE_MAX_BYTES => Ok(value),
+        Some(_) => Err("The default is larger than 4 KiB, and every metadata file would have to repeat it.".into()),
+        None => Err("The default cannot be recorded in the table's metadata.".into()),
     }
-    // This describes the committed state, which the transaction may have created or renamed.
-    let Ok(size) = session::with(|s| s.table_stats(&cold.table, true)) else { return false };
-    let is_small = size.rows <= SMALL_ROWS && size.bytes <= SMALL_BYTES && size.files <= SMALL_FILES;
-    let has_other_readers =
-        || call(table, "SELECT coldfront._has_other_readers() WHERE $1 IS NOT NULL", &[]) == Some(true);
-    size.rows > 0 && (!is_small || gucs::tables::defers_defaults() || !(hides_existing_column || has_other_readers()))
 }
 
-/// Returns the stored value in Iceberg's binary single-value serialization, if it is suitable for a table property.
+/// The committed state of a table's cold rows. It is unknown if the transaction has created or renamed the table.
+pub(super) struct ColdSize(Option<TableStats>);
+
+impl ColdSize {
+    pub fn of(table: pg_sys::Oid, cold: &ColdTable) -> Self {
+        Self((!is_new(table)).then(|| session::with(|s| s.table_stats(&cold.table, true)).ok()).flatten())
+    }
+
+    pub fn has_rows(&self) -> bool {
+        self.0.as_ref().is_some_and(|size| size.rows > 0)
+    }
+
+    /// Other engines get a new column at once if that costs little.
+    ///
+    /// With `hides_existing_column`, a small table is rewritten even without other engines, because raw SQL and unforeseen
+    /// clients may depend on that column.
+    pub fn should_defer(&self, table: pg_sys::Oid, hides_existing_column: bool) -> bool {
+        let Some(size) = self.0.as_ref().filter(|_| self.has_rows()) else { return false };
+        let is_small = size.rows <= SMALL_ROWS && size.bytes <= SMALL_BYTES && size.files <= SMALL_FILES;
+        !is_small || gucs::tables::defers_defaults() || !(hides_existing_column || has_other_readers(table))
+    }
+}
+
+pub(super) fn has_other_readers(table: pg_sys::Oid) -> bool {
+    call(table, "SELECT coldfront._has_other_readers() WHERE $1 IS NOT NULL", &[]) == Some(true)
+}
+
+/// Returns the stored value in Iceberg's binary single-value serialization.
 fn serialize(default: &ColumnDefault) -> Option<Vec<u8>> {
     let ty = column_type(default.type_oid, default.typmod).ok()?;
     let mut column = Column::new(ty, &default.name);
@@ -114,15 +147,21 @@ fn serialize(default: &ColumnDefault) -> Option<Vec<u8>> {
         }
         _ => return None,
     };
-    Some(bytes).filter(|bytes| bytes.len() <= VALUE_MAX_BYTES)
+    Some(bytes)
 }
 
 /// Replaces each cold row with a copy that has the defaults. The rows stay in the engine, so this also preserves those
 /// that other programs have written beyond the cutoff, and values that PostgreSQL cannot represent.
-fn fill(table: pg_sys::Oid, cold: &ColdTable, defaults: &[ColumnDefault]) -> Result<()> {
+fn fill(table: pg_sys::Oid, cold: &ColdTable, defaults: &[ColumnDefault], size: &ColdSize) -> Result<()> {
     txn::lock_to_change(&cold.table, &cold.relation)?;
+    let has_rows = has_rows(cold)?;
+    // An older snapshot would miss the defaults, also in rows that have been deleted since.
+    if has_rows || size.0.as_ref().is_none_or(|size| size.snapshot.is_some()) {
+        let query = "SELECT coldfront._drop_stubs(coldfront._entry_of($1::pg_catalog.regclass), true, true)";
+        call::<()>(table, query, &[]);
+    }
     // A default that the lake cannot store, such as an infinite date, is acceptable if no cold row needs it.
-    if !has_rows(cold)? {
+    if !has_rows {
         return Ok(());
     }
     let target = |(default, attribute): (&ColumnDefault, i16)| {

@@ -16,7 +16,7 @@ use crate::{
     },
     delta::{count_heap_part, stale_snapshot},
     engine::session,
-    error::{Error, OrRaise},
+    error::{Error, OrRaise, rewrite_notice},
     mesh,
     pg::{catalog, locks, privilege, syscache, tree::Tree, xact},
     txn,
@@ -55,10 +55,7 @@ pub fn prepare(statement: Tree<pg_sys::AlterEnumStmt>) {
     rename(new, old);
     let label = old.to_string_lossy();
     for table in tables.iter().filter(|table| !is_new(table.oid)) {
-        let relation = table.entry.relation();
-        pgrx::notice!(
-            "coldfront: {relation} stays locked while its cold rows with the label \"{label}\" are rewritten"
-        );
+        rewrite_notice::for_label(&table.entry.relation(), &label);
     }
     tables.iter().for_each(|table| xact::with_snapshot(|| table.take_rows(&label)));
     rename(old, new);

@@ -6,7 +6,7 @@ use pgrx::{JsonB, pg_sys};
 
 use super::{
     call::call,
-    column_defaults::{self, ColumnDefault},
+    column_defaults::{self, ColdSize, ColumnDefault},
     indexes,
     layout::Layout,
 };
@@ -15,9 +15,9 @@ use crate::{
         table::Table,
         table_changes::{self, Change, Options},
     },
-    delta::{count_heap_part, stale_snapshot},
+    delta::{self, count_heap_part, stale_snapshot},
     engine::rewrite::{self, Rewrite},
-    error::OrRaise,
+    error::{OrRaise, rewrite_notice},
     mesh,
     pg::{catalog, compat, config, io, locks, xact},
     table::validation::for_each_cold_row,
@@ -79,9 +79,17 @@ pub(super) fn end_rewrite(table: pg_sys::Oid) {
 /// Whether the data files can stay as they are after changes of type for which PostgreSQL has kept its rows.
 fn converts_on_reading(table: pg_sys::Oid) -> bool {
     let Some(cold) = Table::foreign_table_of(table).map(catalog::cold_table) else { return false };
-    let query = "SELECT coldfront._convertible_types($1::pg_catalog.regclass)";
-    call::<Vec<String>>(table, query, &[])
-        .is_some_and(|types| column_defaults::should_defer(table, &cold, types.iter().any(|it| it == "string")))
+    let query = "SELECT coldfront._conversion_obstacles($1::pg_catalog.regclass, $2)";
+    let (obstacles, size) = (call(table, query, &[mesh::is_member().into()]), ColdSize::of(table, &cold));
+    if let Some(JsonB(serde_json::Value::Object(reasons))) = obstacles {
+        for (column, reason) in reasons.iter().filter(|_| size.has_rows()) {
+            rewrite_notice::for_column(&cold.relation, column, reason.as_str().unwrap_or_default());
+        }
+        return false;
+    }
+    let query = "SELECT pg_catalog.bool_or(iceberg_type OPERATOR(pg_catalog.=) 'string') \
+                   FROM coldfront._converted_columns($1::pg_catalog.regclass)";
+    call(table, query, &[]).is_some_and(|becomes_text| size.should_defer(table, becomes_text))
 }
 
 pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
@@ -97,16 +105,21 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     }
     let query = "SELECT coldfront._retyped_columns($1::pg_catalog.regclass)::pg_catalog.text[]";
     let retyped = is_rewritten.then(|| call::<Vec<String>>(table, query, &[])).flatten();
-    let has_no_delta = redefine(table, &changes, is_obsolete)?;
+    let delta = || delta::of(Table::foreign_table_of(table)?);
+    let (former_delta, had_tombstones) = (delta(), has_tombstones(table));
+    let has_changed = redefine(table, &changes, is_obsolete)?;
     if is_rewritten {
         rewrite::finish(table).or_raise();
         // An older snapshot would see the former cold rows, but none of the rewritten heap's.
         let cold = catalog::cold_table(Table::foreign_table_of(table)?);
         joint::note_cutover(&cold.table, xact::current_id()).or_raise();
     }
-    if has_no_delta {
+    if has_changed {
         call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);
-        count_heap_part(table);
+        // A drain during the statement has left the heap part alone.
+        if had_tombstones || delta() != former_delta {
+            count_heap_part(table);
+        }
     }
     if is_rewritten {
         table_changes::note(table, Change::Mirrored);
@@ -118,8 +131,12 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     call(table, "SELECT coldfront._add_partition_checks($1::pg_catalog.regclass, $2)", &[retyped?.into()])
 }
 
+fn has_tombstones(table: pg_sys::Oid) -> bool {
+    Table::foreign_table_of(table).and_then(delta::of).is_some_and(delta::changes_cold_rows)
+}
+
 /// Changes the definitions, and empties an obsolete Iceberg table. It reads no row of the heap part, which may still have
-/// the former types. Returns whether it has dropped the delta.
+/// the former types. Returns whether it has changed the columns or the rows, in which case the delta may be gone.
 fn redefine(table: pg_sys::Oid, changes: &[Change], is_obsolete: bool) -> Option<bool> {
     let foreign_table = Table::foreign_table_of(table)?;
     let (mut renames, mut added, mut dropped, mut defaults) =
@@ -156,10 +173,13 @@ fn redefine(table: pg_sys::Oid, changes: &[Change], is_obsolete: bool) -> Option
         catalog::with_relation(foreign_table, pg_sys::NoLock, |opened| opened.check_not_in_use(c"alter or truncate"));
         stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
     }
-    let arguments = [JsonB(renames.into()).into(), added.into(), dropped.into(), is_obsolete.into()];
-    let has_no_delta =
-        call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4, $5)", &arguments)?;
-    if has_no_delta && !is_obsolete {
+    let has_new_heap = changes.iter().any(|change| matches!(change, Change::Rewritten(_)));
+    let flags = [is_obsolete, has_new_heap, has_tombstones(table)].map(Into::into);
+    let arguments: Vec<_> =
+        [JsonB(renames.into()).into(), added.into(), dropped.into()].into_iter().chain(flags).collect();
+    let has_changed =
+        call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4, $5, $6, $7)", &arguments)?;
+    if has_changed && !is_obsolete {
         column_defaults::apply(table, foreign_table, defaults);
     }
     for change in changes {
@@ -168,5 +188,5 @@ fn redefine(table: pg_sys::Oid, changes: &[Change], is_obsolete: bool) -> Option
             Layout { partition_by, sort_by }.apply(table);
         }
     }
-    Some(has_no_delta)
+    Some(has_changed)
 }

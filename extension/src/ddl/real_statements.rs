@@ -1,5 +1,7 @@
 //! Adjusts the statements that create or change real tables before PostgreSQL runs them.
 
+mod virtual_columns;
+
 use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
 
@@ -26,7 +28,7 @@ use crate::{
     legacy::older_views,
     mesh,
     pg::{
-        catalog, compat, config,
+        catalog, config,
         handles::OpenRel,
         locks, node, privilege,
         tree::{List, Tree},
@@ -186,10 +188,7 @@ fn before_alter(plan: &mut Plan) {
     }
     for command in commands {
         match command.subtype() {
-            // Other engines get the generated values of an Iceberg table, but a tiered table must not be rewritten for them.
-            At::AT_AddColumn if Table::of(table).is_some_and(|described| described.keeps_hot_rows()) => {}
-            // SAFETY: the definition belongs to a private copy.
-            At::AT_AddColumn => unsafe { compat::store_generated(command.column().as_ptr()) },
+            At::AT_AddColumn => virtual_columns::prepare(table, command.column()),
             At::AT_ResetRelOptions if foreign_table.is_none() && has_mark(command.options()) => {
                 locks::relation_xact(table);
                 table_changes::note(table, Change::Created(Options::default()));

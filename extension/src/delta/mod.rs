@@ -147,6 +147,11 @@ pub fn has_changes(delta: pg_sys::Oid) -> bool {
     }
 }
 
+/// Whether a real table has tombstones or pending bulk writes.
+pub fn changes_cold_rows(delta: pg_sys::Oid) -> bool {
+    bulk::rows(delta) > 0 || search::has(delta, layout::is_change)
+}
+
 /// Rejects dropping a delta that is not empty, because it holds the only copy of its rows.
 pub fn refuse_drop(relation: pg_sys::Oid) {
     if catalog::relation_kind(relation) != b'r' {

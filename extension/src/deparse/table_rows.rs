@@ -6,9 +6,9 @@ use crate::{
     catalog::real_tables,
     pg::{
         catalog,
-        handles::Rel,
+        handles::{Rel, Stored as _},
         node,
-        tree::{Builder, Tree},
+        tree::{Builder, Tree, Walk},
     },
 };
 
@@ -55,11 +55,39 @@ pub fn query<'a>(build: Builder<'a>, table: Rel<'_>, foreign_table: pg_sys::Oid)
         let name = catalog::name(&attribute.attname);
         let expression = match attribute.attisdropped {
             true => dropped_column(build),
+            false if !attribute.is_stored() => virtual_column(build, table, attribute.attnum, foreign_table)?,
             false => column(build, foreign_table, &name).filter(|var| var.vartype() == attribute.atttypid)?.node(),
         };
         select(query, expression, &name);
     }
     Some(query)
+}
+
+/// Computes a virtual column from the columns of the foreign table. Returns `None` if it needs a system column.
+fn virtual_column<'a>(build: Builder<'a>, table: Rel<'_>, number: i16, foreign_table: pg_sys::Oid) -> Option<Tree<'a>> {
+    let expression = generation_expression(build, table, number);
+    for var in expression.own_nodes::<pg_sys::Var>() {
+        let name = (var.varattno() > 0).then(|| catalog::column_name(table.oid(), var.varattno()))?;
+        let stored = column(build, foreign_table, &name).filter(|stored| stored.vartype() == var.vartype())?;
+        // SAFETY: the expression is a new copy, and both references have the same type.
+        unsafe { *var.as_ptr() = *stored.as_ptr() };
+    }
+    Some(expression)
+}
+
+/// Returns the expression of a generated column for range table entry 1, with the collation of the column.
+pub fn generation_expression<'a>(_build: Builder<'a>, table: Rel<'_>, number: i16) -> Tree<'a> {
+    let collation = table.descriptor().column(number).attcollation;
+    // SAFETY: a generated column has an expression, which is parsed into the builder's memory context.
+    unsafe {
+        let found = pg_sys::build_column_default(table.as_ptr(), number.into());
+        if collation == pg_sys::InvalidOid || collation == pg_sys::exprCollation(found) {
+            return Tree::new(found);
+        }
+        let collated = node::make::<pg_sys::CollateExpr>();
+        ((*collated).arg, (*collated).collOid, (*collated).location) = (found.cast(), collation, -1);
+        Tree::new(collated.cast())
+    }
 }
 
 /// Makes the query of a view select from the foreign table instead of the base table, with the same privileges. That saves a

@@ -162,10 +162,9 @@ fn real_rows<'a>(build: Builder<'a>, table: Rel<'_>, cold: pg_sys::Oid) -> Resul
     let (id, rows) = (table.oid(), table_rows::query(build, table, cold));
     // The plan may be cached for other users, so it must not depend on whom the policies restrict.
     rows.filter(|_| !table.class().relrowsecurity).ok_or_else(|| {
-        let message = format!(
-            "coldfront: cannot read past states of {}, because it has row security",
-            catalog::qualified_name(id)
-        );
+        let cause = if table.class().relrowsecurity { "row security" } else { "a virtual column that uses tableoid" };
+        let message =
+            format!("coldfront: cannot read past states of {}, because it has {cause}", catalog::qualified_name(id));
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             message,

@@ -45,7 +45,8 @@ pub(super) fn init() {
     GucRegistry::define_bool_guc(
         c"coldfront.defer_defaults",
         c"Lets ALTER TABLE leave a default or a new type to the compactor even in a small table that other engines read.",
-        c"They see the change once all data files have it. A default is then deferred in an adopted table too.",
+        c"They see the change once all data files have it. A default is then deferred in an adopted table too, \
+          and a virtual generated column is not stored.",
         &DEFER_DEFAULTS,
         GucContext::Userset,
         GucFlags::default(),

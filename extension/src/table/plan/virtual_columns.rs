@@ -13,7 +13,7 @@ use crate::{
         catalog,
         handles::{Rel, Stored as _},
         node,
-        tree::{Builder, Step, Tree, Walk},
+        tree::{Step, Tree, Walk},
     },
 };
 
@@ -35,7 +35,7 @@ impl<'a> Used<'a> {
             });
         (!uses_whole_row).then_some(())?;
         let column = |number: i16| {
-            let expression = expression(query.builder(), table, number);
+            let expression = table_rows::generation_expression(query.builder(), table, number);
             expression.own_nodes::<pg_sys::Var>().iter().all(|var| var.varattno() > 0).then_some((number, expression))
         };
         used.into_iter().map(column).collect::<Option<_>>().map(Self)
@@ -75,20 +75,5 @@ impl<'a> Used<'a> {
         }
         table_rows::name_new_columns(entry, rows);
         inner
-    }
-}
-
-/// Returns the expression of a generated column for range table entry 1, with the collation of the column.
-fn expression<'a>(_build: Builder<'a>, table: Rel<'_>, number: i16) -> Tree<'a> {
-    let collation = table.descriptor().column(number).attcollation;
-    // SAFETY: a generated column has an expression, which is parsed into the builder's memory context.
-    unsafe {
-        let found = pg_sys::build_column_default(table.as_ptr(), number.into());
-        if collation == pg_sys::InvalidOid || collation == pg_sys::exprCollation(found) {
-            return Tree::new(found);
-        }
-        let collated = node::make::<pg_sys::CollateExpr>();
-        ((*collated).arg, (*collated).collOid, (*collated).location) = (found.cast(), collation, -1);
-        Tree::new(collated.cast())
     }
 }
