@@ -18,7 +18,7 @@ LONG = {
     "tests/test_archiver.py", "tests/test_tiered.py",
 }  # fmt: skip
 # The one place that knows PostgreSQL's major versions.
-KNOW_VERSIONS = {"extension/src/pg/compat.rs", "extension/src/pg/compat/explain.rs"}
+KNOW_VERSIONS = {"extension/src/pg/compat.rs", "extension/src/pg/compat/executor.rs", "extension/src/pg/compat/explain.rs"}
 # Where C interfaces are spoken to.
 UNSAFE = ("common/core/src/allocator.rs", "common/core/src/account.rs", "common/core/src/core_files.rs", "engine/src/duckdb/", "extension/src/")
 NOT_IN_A_BACKEND = {"iceberg", "parquet", "object_store", "libduckdb-sys", "duckdb", "tokio", "reqwest", "hyper"}

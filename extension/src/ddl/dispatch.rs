@@ -6,6 +6,7 @@ use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use super::{
     analyze, copy, current_catalogs, dump, dump_reads, extension_locks, files, former_names, guard, late_locks, like,
+    new_constraints,
     owner::NewOwner,
     plan::{Drops, Plan},
     real_statements, rename, replication, restore_labels, rights, rollups, tiered_tables, triggers, types,
@@ -31,6 +32,7 @@ pub extern "C-unwind" fn before(
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
         && plan.domain.is_none()
+        && plan.verification.is_none()
         && plan.dump_cursor.is_none()
         && plan.owner.is_none()
         && plan.view.is_none()
@@ -53,6 +55,7 @@ pub extern "C-unwind" fn before(
 pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
     // SAFETY: `before` allocated the plan in a context that outlives the statement.
     unsafe {
+        (*plan).verification = None;
         if (*plan).has_snapshot {
             pg_sys::PopActiveSnapshot();
         }
@@ -105,6 +108,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
         analyze: None,
         like_sources: Vec::new(),
         domain: None,
+        verification: None,
         copy_cold: None,
         transfer: std::ptr::null_mut(),
         load: std::ptr::null(),
@@ -180,6 +184,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
     } else if let Some(alter) = node.downcast::<pg_sys::AlterTableStmt>() {
         guard::refuse_alter(alter);
         plan.owner = NewOwner::of(alter);
+        plan.verification = new_constraints::prepare(alter);
     } else if node.is::<pg_sys::VacuumStmt>() {
         analyze::handle(&mut plan);
     } else if let Some(rename) = node.downcast::<pg_sys::RenameStmt>() {

@@ -33,6 +33,7 @@ mod layout;
 pub mod leftover_names;
 mod like;
 mod mirror;
+mod new_constraints;
 pub mod new_tables;
 mod owner;
 pub mod part_access;

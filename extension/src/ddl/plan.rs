@@ -3,7 +3,10 @@
 use pgrx::pg_sys;
 
 use super::{copy_cold::Target, files::transfer::Transfer, owner::NewOwner, rename, replication, types, view_changes};
-use crate::pg::{node_tags::Tagged, tree::Tree};
+use crate::{
+    pg::{node_tags::Tagged, tree::Tree},
+    table::validation::new_constraints::Verification,
+};
 
 /// The actions that the handlers have chosen for a statement.
 pub struct Plan<'a> {
@@ -19,6 +22,8 @@ pub struct Plan<'a> {
     pub like_sources: Vec<String>,
     /// A domain whose new constraints cold rows must satisfy.
     pub(super) domain: Option<types::AlteredDomain>,
+    /// The statement needs only the cold rows that could violate its new constraints.
+    pub(super) verification: Option<Verification>,
     /// A COPY into a decoupled table that is run in place of the statement.
     pub copy_cold: Option<Target<'a>>,
     /// Null, or a COPY with files that is run in place of the statement.

@@ -1,9 +1,16 @@
 //! Hides the differences between PostgreSQL's major versions. No other module may depend on the version.
 //! Read `docs/internals/postgresql-19.md` before adding that version. Several of its changes cause no compile error.
 
+mod executor;
 pub mod explain;
 
+#[cfg(feature = "pg16")]
+use pg_sys::{ShmemVariableCache as TransamVariables, VariableCacheData as TransamVariablesData};
+#[cfg(not(feature = "pg16"))]
+use pg_sys::{TransamVariables, TransamVariablesData};
 use pgrx::pg_sys;
+
+pub use executor::{BitmapFilter, ExecutorRunHook, executor_run_hook, index_beginscan, next_in_bitmap, run_executor};
 
 /// The attributes of `pg_database` and `pg_collation` that hold an ICU locale.
 #[cfg(feature = "pg16")]
@@ -30,6 +37,25 @@ pub unsafe fn attribute(descriptor: pg_sys::TupleDesc, at: i32) -> pg_sys::Form_
         #[cfg(not(feature = "pg18"))]
         return (*descriptor).attrs.as_mut_ptr().add(at as usize);
     }
+}
+
+/// Whether the NOT NULL constraint of an attribute is valid. PostgreSQL 18 introduced the ones that are not.
+///
+/// # Safety
+/// As for [`attribute`].
+pub unsafe fn is_not_null_valid(_descriptor: pg_sys::TupleDesc, _at: usize) -> bool {
+    // SAFETY: the descriptor has a compact form of each attribute.
+    #[cfg(feature = "pg18")]
+    return unsafe { (*(*_descriptor).compact_attrs.as_ptr().add(_at)).attnullability } as u8
+        == pg_sys::ATTNULLABLE_VALID;
+    #[cfg(not(feature = "pg18"))]
+    return true;
+}
+
+/// Returns the counters of transactions in shared memory.
+pub fn transaction_counters() -> *mut TransamVariablesData {
+    // SAFETY: the pointer is set when the server starts, and never changes.
+    unsafe { TransamVariables }
 }
 
 /// Returns the ID of the process that runs a transaction, unless it is a prepared one.
@@ -326,87 +352,6 @@ pub fn sets_expression(subtype: pg_sys::AlterTableType::Type) -> bool {
     set_expression == Some(subtype)
 }
 
-/// The part of an `ExecutorRun_hook` that does not depend on its signature, which lost an argument in PostgreSQL 18.
-pub trait ExecutorRunHook {
-    /// Runs a query. `proceed` passes the original arguments to the given hook, or to PostgreSQL if there is none.
-    ///
-    /// # Safety
-    /// Only the hook calls this function.
-    unsafe fn run(proceed: impl Fn(pg_sys::ExecutorRun_hook_type) + Copy);
-}
-
-/// Adapts `H` to this version's signature of `ExecutorRun_hook`.
-///
-/// # Safety
-/// Only the executor calls this function.
-pub unsafe extern "C-unwind" fn executor_run_hook<H: ExecutorRunHook>(
-    description: *mut pg_sys::QueryDesc,
-    direction: pg_sys::ScanDirection::Type,
-    count: u64,
-    #[cfg(not(feature = "pg18"))] once: bool,
-) {
-    unsafe extern "C-unwind" {
-        /// Declared without pgrx's guard, so that errors pass through unchanged.
-        fn standard_ExecutorRun(
-            description: *mut pg_sys::QueryDesc,
-            direction: pg_sys::ScanDirection::Type,
-            count: u64,
-            #[cfg(not(feature = "pg18"))] once: bool,
-        );
-    }
-    // SAFETY: the executor's arguments are passed on unchanged.
-    unsafe {
-        H::run(|next| {
-            next.unwrap_or(standard_ExecutorRun)(
-                description,
-                direction,
-                count,
-                #[cfg(not(feature = "pg18"))]
-                once,
-            );
-        });
-    }
-}
-
-/// Decides which rows [`next_in_bitmap`] leaves out.
-pub trait BitmapFilter {
-    /// # Safety
-    /// The scan has just stored the row in the slot.
-    unsafe fn skips(scan: pg_sys::TableScanDesc, row: *mut pg_sys::TupleTableSlot) -> bool;
-}
-
-/// Heap's `scan_bitmap_next_tuple` with a filter. Errors pass through unchanged.
-///
-/// # Safety
-/// Only a bitmap scan calls this function.
-pub unsafe extern "C-unwind" fn next_in_bitmap<F: BitmapFilter>(
-    scan: pg_sys::TableScanDesc,
-    #[cfg(not(feature = "pg18"))] page: *mut pg_sys::TBMIterateResult,
-    row: *mut pg_sys::TupleTableSlot,
-    #[cfg(feature = "pg18")] rechecks: *mut bool,
-    #[cfg(feature = "pg18")] lossy_pages: *mut u64,
-    #[cfg(feature = "pg18")] exact_pages: *mut u64,
-) -> bool {
-    unsafe extern "C" {
-        /// Declared without pgrx's guard, because it cannot fail and is called for every row.
-        fn GetHeapamTableAmRoutine() -> *const pg_sys::TableAmRoutine;
-    }
-    // SAFETY: the arguments are passed on unchanged.
-    unsafe {
-        let next = (*GetHeapamTableAmRoutine()).scan_bitmap_next_tuple.expect("heap has bitmap scans");
-        #[cfg(feature = "pg18")]
-        let fetch = || next(scan, row, rechecks, lossy_pages, exact_pages);
-        #[cfg(not(feature = "pg18"))]
-        let fetch = || next(scan, page, row);
-        while fetch() {
-            if !F::skips(scan, row) {
-                return true;
-            }
-        }
-        false
-    }
-}
-
 /// The leading fields of `Port` in `libpq-be.h`, for which pgrx has no bindings.
 #[repr(C)]
 struct PortStart {
@@ -457,30 +402,6 @@ pub unsafe fn login_application(port: *const pg_sys::Port) -> &'static [u8] {
     }
 }
 
-/// Begins an index scan without ordering operators or instrumentation.
-///
-/// # Safety
-/// Both relations are open, and the snapshot stays registered during the scan.
-pub unsafe fn index_beginscan(
-    table: pg_sys::Relation,
-    index: pg_sys::Relation,
-    snapshot: pg_sys::Snapshot,
-    keys: i32,
-) -> pg_sys::IndexScanDesc {
-    // SAFETY: both relations are open.
-    unsafe {
-        pg_sys::index_beginscan(
-            table,
-            index,
-            snapshot,
-            #[cfg(feature = "pg18")]
-            std::ptr::null_mut(),
-            keys,
-            0,
-        )
-    }
-}
-
 /// Turns a virtual generated column into a stored one.
 ///
 /// # Safety
@@ -495,31 +416,6 @@ pub unsafe fn store_generated(column: *mut pg_sys::ColumnDef) {
                 (*constraint).generated_kind = pg_sys::ATTRIBUTE_GENERATED_STORED as _;
             }
         }
-    }
-}
-
-/// Runs a started executor to its end, without pgrx's guard, so that errors pass through unchanged.
-///
-/// # Safety
-/// No frame between here and PostgreSQL holds a value with a destructor.
-pub unsafe fn run_executor(description: *mut pg_sys::QueryDesc) {
-    unsafe extern "C-unwind" {
-        fn ExecutorRun(
-            description: *mut pg_sys::QueryDesc,
-            direction: pg_sys::ScanDirection::Type,
-            count: u64,
-            #[cfg(not(feature = "pg18"))] once: bool,
-        );
-    }
-    // SAFETY: the executor has started.
-    unsafe {
-        ExecutorRun(
-            description,
-            pg_sys::ScanDirection::ForwardScanDirection,
-            0,
-            #[cfg(not(feature = "pg18"))]
-            true,
-        );
     }
 }
 

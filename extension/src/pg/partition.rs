@@ -94,8 +94,7 @@ pub fn implies(partition: Rel<'_>, given: &[String], wanted: Constraint) -> bool
                 }
             }
         }
-        let constraints = descriptor.constraints();
-        for check in constraints.iter().flat_map(|all| (0..all.num_check).map(|at| &*all.check.add(at.into()))) {
+        for check in descriptor.checks() {
             let name = catalog::text(check.ccname);
             if wanted == Constraint::Check(&name) {
                 conclusion = Some(pg_sys::stringToNode(check.ccbin).cast());

@@ -1,8 +1,10 @@
 //! Validates the keys of a real table against rows that did not pass through the executor, and reads such rows for DDL.
 
 pub mod duplicates;
+pub(super) mod expressions;
 pub(super) mod index_entries;
 pub mod index_rows;
+pub mod new_constraints;
 
 use std::ptr::null_mut;
 

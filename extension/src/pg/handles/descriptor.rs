@@ -61,6 +61,20 @@ impl<'a> Descriptor<'a> {
         // SAFETY: the constraints belong to the descriptor.
         unsafe { (*self.as_ptr()).constr.as_ref() }
     }
+
+    /// Whether a column of a table has a valid NOT NULL constraint.
+    pub fn is_never_null(self, number: i16) -> bool {
+        // SAFETY: the descriptor has the attribute, or `column` would have panicked.
+        self.column(number).attnotnull && unsafe { compat::is_not_null_valid(self.as_ptr(), number as usize - 1) }
+    }
+
+    pub fn checks(self) -> &'a [pg_sys::ConstrCheck] {
+        match self.constraints().filter(|all| all.num_check > 0) {
+            // SAFETY: the array has `num_check` constraints, and belongs to the descriptor.
+            Some(all) => unsafe { std::slice::from_raw_parts(all.check, all.num_check.into()) },
+            None => &[],
+        }
+    }
 }
 
 pub trait Stored {

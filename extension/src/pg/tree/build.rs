@@ -8,7 +8,12 @@ use super::{
     handle::{NodeStruct, Tree, or_null},
     list::List,
 };
-use crate::pg::{handles::Rel, node, node_tags::Tagged, types};
+use crate::pg::{
+    handles::{Descriptor, Rel},
+    node,
+    node_tags::Tagged,
+    types,
+};
 
 /// Gives new nodes the lifetime of an existing tree, whose handle vouches for the memory context.
 #[derive(Clone, Copy)]
@@ -90,6 +95,27 @@ impl<'a> Builder<'a> {
     /// Like [`Self::var`], with the type of an existing column of a relation.
     pub fn column(self, index: i32, relation: Oid, attribute: i16) -> Tree<'a, Var> {
         self.var(index, attribute, types::of_column(relation, attribute))
+    }
+
+    /// Returns the value that a column has in the rows that are older than it.
+    pub fn missing_value(self, row: Descriptor<'_>, number: i16) -> Tree<'a> {
+        let (it, mut is_null) = (row.column(number), false);
+        // SAFETY: the descriptor has the attribute, and the value has its type. The copy does not refer to the descriptor.
+        unsafe {
+            let value = pg_sys::getmissingattr(row.as_ptr(), number.into(), &raw mut is_null);
+            let length = it.attlen.into();
+            Tree::new(pg_sys::makeConst(
+                it.atttypid,
+                it.atttypmod,
+                it.attcollation,
+                length,
+                value,
+                is_null,
+                it.attbyval,
+            ))
+        }
+        .node()
+        .copy()
     }
 
     /// Like [`Self::var`], for a column that holds an expression.

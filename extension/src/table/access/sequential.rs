@@ -24,12 +24,14 @@ use crate::{
     pg::{
         handles::{Rel, Slot, Snapshot},
         internals, interrupts, inval,
+        tree::Tree,
     },
     rollup::key::KeyType,
     scan::verification,
     table::{
         lake::Lake,
         scan::cold_scan::{ColdScan, Request},
+        validation::new_constraints,
     },
 };
 
@@ -51,6 +53,8 @@ struct State {
     phase: Phase,
     view: View,
     order: Order,
+    /// The caller needs only the rows that meet this condition.
+    condition: Option<Tree<'static>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -116,6 +120,7 @@ impl State {
                 (self.table, self.snapshot, pg_sys::GetMemoryChunkContext(self.scan.cast()));
             let request = Request {
                 descriptor: slot.descriptor(),
+                conditions: self.condition.as_slice(),
                 nested: Nested { view: self.view.clone(), ..Nested::default() },
                 ..Request::all(table, snapshot)
             };
@@ -208,7 +213,9 @@ pub unsafe extern "C-unwind" fn begin(
         true => Order::ColdRowsFirst,
         false => Order::HeapPartFirst,
     };
-    let state = State { scan, table, snapshot, phase: Phase::Start, view, order };
+    // SAFETY: the current memory context owns the state too.
+    let condition = unsafe { new_constraints::violation(table) };
+    let state = State { scan, table, snapshot, phase: Phase::Start, view, order, condition };
     let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(state);
     SCANS.with_borrow_mut(|all| all.insert(scan, state));
     scan

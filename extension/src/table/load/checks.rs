@@ -10,15 +10,22 @@ use crate::{
     error::{Error, Result},
     fdw::Nested,
     pg::{
-        catalog, functions,
+        catalog,
         gate::Unprivileged,
         handles::Rel,
-        interrupts,
-        node::{self, Step},
-        tree::{self, Tree, Walk},
+        interrupts, node,
+        tree::{Tree, Walk},
         xact,
     },
-    table::{cold_reader::ColdReader, lake::Lake, scan::cold_scan::Request, validation::index_rows::large_rows},
+    table::{
+        cold_reader::ColdReader,
+        lake::Lake,
+        scan::cold_scan::Request,
+        validation::{
+            expressions::{Kind, kind},
+            index_rows::large_rows,
+        },
+    },
 };
 
 /// Conditions that no row may meet.
@@ -28,17 +35,9 @@ pub struct Checks<'a> {
     computed: Vec<Tree<'a>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    Comparison,
-    Computation,
-    /// The expression must see each new row once, as it arrives, and no other row.
-    Other,
-}
-
 impl<'a> Checks<'a> {
     pub fn are_needed(table: Rel<'_>) -> bool {
-        table.descriptor().constraints().is_some_and(|all| all.num_check > 0) || !table.indexes().is_empty()
+        !table.descriptor().checks().is_empty() || !table.indexes().is_empty()
     }
 
     /// Returns `None` if a constraint or an index cannot be verified afterward.
@@ -77,10 +76,9 @@ impl<'a> Checks<'a> {
 }
 
 fn constraints(table: Rel<'_>) -> Vec<Tree<'_>> {
-    let Some(all) = table.descriptor().constraints() else { return Vec::new() };
-    // SAFETY: the array has `num_check` constraints, each with the text of an expression.
-    let parse = |at| unsafe { Tree::new(pg_sys::stringToNode((*all.check.add(at)).ccbin).cast()) };
-    (0..usize::from(all.num_check)).map(parse).collect()
+    // SAFETY: each constraint has the text of an expression.
+    let parse = |check: &pg_sys::ConstrCheck| unsafe { Tree::new(pg_sys::stringToNode(check.ccbin).cast()) };
+    table.descriptor().checks().iter().map(parse).collect()
 }
 
 /// Returns the columns of an index that can reject a row only for its size or as a duplicate.
@@ -90,44 +88,6 @@ fn plain_columns(index: Rel<'_>) -> Option<Vec<i16>> {
     let is_known = [pg_sys::BTREE_AM_OID, pg_sys::HASH_AM_OID].contains(&index.class().relam);
     (is_known && has_plain_predicate && form.is_valid && !form.is_exclusion && !columns.contains(&0))
         .then(|| columns.to_vec())
-}
-
-fn kind<'a>(expression: impl Walk<'a>) -> Kind {
-    let (mut worst, mut has_floats) = (Kind::Comparison, false);
-    expression.walk(|found, _| {
-        worst = worst.max(own_kind(found));
-        has_floats |= found
-            .downcast::<pg_sys::Var>()
-            .is_some_and(|column| [pg_sys::FLOAT4OID, pg_sys::FLOAT8OID].contains(&column.vartype()));
-        Step::Into
-    });
-    // A function can tell a negative zero from the zero that the lake has stored.
-    let is_unreliable = has_floats || expression.has_volatile_functions();
-    if worst == Kind::Computation && is_unreliable { Kind::Other } else { worst }
-}
-
-/// Classifies a node without its operands.
-fn own_kind(found: Tree) -> Kind {
-    use tree::Kind::*;
-    let is_builtin = |object: pg_sys::Oid| object.to_u32() < pg_sys::FirstNormalObjectId;
-    let of_operator = |operator| match functions::operator_name(operator).as_str() {
-        _ if !is_builtin(operator) => Kind::Other,
-        "=" | "<>" | "<" | "<=" | ">" | ">=" => Kind::Comparison,
-        _ => Kind::Computation,
-    };
-    match found.kind() {
-        Var(column) if column.varattno() > 0 => Kind::Comparison,
-        List(_) | Const(_) | BoolExpr(_) | NullTest(_) | BooleanTest(_) | RelabelType(_) => Kind::Comparison,
-        OpExpr(call) | DistinctExpr(call) | NullIfExpr(call) => of_operator(call.opno()),
-        ScalarArrayOpExpr(call) => of_operator(call.opno()),
-        FuncExpr(call) if is_builtin(call.funcid()) => Kind::Computation,
-        CoerceViaIO(cast) if is_builtin(cast.resulttype()) => Kind::Computation,
-        CaseExpr(_) | CaseTestExpr(_) | CoalesceExpr(_) | MinMaxExpr(_) | ArrayExpr(_) | SQLValueFunction(_) => {
-            Kind::Computation
-        }
-        _ if found.is::<pg_sys::CaseWhen>() => Kind::Computation,
-        _ => Kind::Other,
-    }
 }
 
 /// Fails if a cold or staged row meets `violation`. The scan may skip the rows that do not meet `conditions`.

@@ -241,13 +241,7 @@ impl ColdScan {
         if let Some(output) = self.output_of(number) {
             return query.target_list().at(output).expr().copy();
         }
-        let (it, at) = (request.descriptor.column(number), number as usize - 1);
-        let (ty, length, value, is_null) = (it.atttypid, it.attlen.into(), self.values[at], self.nulls[at]);
-        // SAFETY: the value of a column that the lake lacks has the type of that column.
-        let constant = unsafe {
-            Tree::new(pg_sys::makeConst(ty, it.atttypmod, it.attcollation, length, value, is_null, it.attbyval))
-        };
-        constant.node().copy()
+        query.builder().missing_value(request.descriptor, number)
     }
 
     /// Adds ORDER BY and LIMIT to the query, and returns the parameters for its executor.

@@ -1,0 +1,59 @@
+//! Recognizes the forms of ALTER TABLE whose only sequential scan verifies new NOT NULL and CHECK constraints.
+
+use pgrx::pg_sys::{self, AlterTableType as At, ConstrType};
+
+use super::syntax;
+use crate::{
+    catalog::real_tables,
+    pg::{catalog, locks, privilege, tree::Tree},
+    table::validation::new_constraints::Verification,
+};
+
+/// What a subcommand needs of the existing rows. The last of these that any subcommand has decides for all.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    Nothing,
+    Violations,
+    /// The subcommand may scan the table for another reason, as for a foreign key.
+    AllRows,
+}
+
+/// Takes the locks that the statement would take, because the constraints must not change before it runs.
+pub(super) fn prepare(alter: Tree<pg_sys::AlterTableStmt>) -> Option<Verification> {
+    if alter.cmds().iter().map(need_of_command).max() != Some(Need::Violations) {
+        return None;
+    }
+    let table = syntax::resolve(alter.relation());
+    let is_recursive = alter.relation()?.inh();
+    let real_parts = |lock| {
+        let parts = if is_recursive { catalog::with_descendants(table, lock) } else { vec![table] };
+        parts.into_iter().filter(|part| real_tables::is_real_table(*part))
+    };
+    let is_affected = matches!(catalog::relation_kind(table), b'r' | b'p')
+        && privilege::owns_relation(table, privilege::current_user())
+        && real_parts(pg_sys::NoLock).next().is_some();
+    is_affected.then(|| {
+        locks::relation_xact(table);
+        Verification::begin(real_parts(pg_sys::AccessExclusiveLock))
+    })
+}
+
+fn need_of_command(command: Tree<pg_sys::AlterTableCmd>) -> Need {
+    match command.subtype() {
+        At::AT_SetNotNull => Need::Violations,
+        At::AT_AddConstraint => need_of_constraint(command.constraint()),
+        At::AT_AddColumn => {
+            command.column().constraints().iter().map(need_of_constraint).max().unwrap_or(Need::Nothing)
+        }
+        At::AT_ColumnDefault | At::AT_DropNotNull | At::AT_DropConstraint | At::AT_DropColumn => Need::Nothing,
+        _ => Need::AllRows,
+    }
+}
+
+fn need_of_constraint(constraint: Tree<pg_sys::Constraint>) -> Need {
+    match constraint.contype() {
+        ConstrType::CONSTR_CHECK | ConstrType::CONSTR_NOTNULL | ConstrType::CONSTR_PRIMARY => Need::Violations,
+        ConstrType::CONSTR_NULL | ConstrType::CONSTR_DEFAULT | ConstrType::CONSTR_UNIQUE => Need::Nothing,
+        _ => Need::AllRows,
+    }
+}

@@ -1,0 +1,106 @@
+//! Narrows the scan with which ALTER TABLE verifies new NOT NULL and CHECK constraints to the rows that could violate them.
+//!
+//! PostgreSQL still tests the rows that it gets, and reports the error. Without this module it would get every cold row,
+//! under its exclusive lock, which takes ten times as long as reading a heap table.
+
+use std::cell::RefCell;
+
+use pgrx::pg_sys;
+
+use super::expressions::{Kind, kind};
+use crate::{
+    catalog::table_changes::{self, Change},
+    pg::{
+        catalog,
+        handles::{Descriptor, Rel, Stored},
+        node,
+        tree::{Builder, Tree, Walk},
+    },
+};
+
+/// The constraints that all rows of a table are known to satisfy.
+#[derive(Clone)]
+struct Verified {
+    table: pg_sys::Oid,
+    /// The memory context in which the statement runs. An event trigger or a function runs in another one, so its scans are
+    /// not taken for that of the statement.
+    context: pg_sys::MemoryContext,
+    not_null_columns: Vec<i16>,
+    checks: Vec<String>,
+}
+
+thread_local! {
+    static VERIFIED: RefCell<Vec<Verified>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A running statement that scans its tables only to verify new constraints, unless it rewrites them.
+pub struct Verification(pg_sys::MemoryContext);
+
+impl Verification {
+    /// The caller holds exclusive locks on the tables, and has not changed them yet.
+    pub fn begin(tables: impl Iterator<Item = pg_sys::Oid>) -> Self {
+        // SAFETY: the pointer is only compared.
+        let context = unsafe { pg_sys::CurrentMemoryContext };
+        for table in tables {
+            let verified = catalog::with_relation(table, pg_sys::NoLock, |opened| {
+                let row = opened.descriptor();
+                let columns = row.columns().map(|column| column.attnum);
+                let not_null_columns = columns.filter(|column| row.is_never_null(*column)).collect();
+                Verified { table, context, not_null_columns, checks: valid_checks(row) }
+            });
+            VERIFIED.with_borrow_mut(|all| all.push(verified));
+        }
+        Self(context)
+    }
+}
+
+impl Drop for Verification {
+    fn drop(&mut self) {
+        VERIFIED.with_borrow_mut(|all| all.retain(|verified| verified.context != self.0));
+    }
+}
+
+fn valid_checks(row: Descriptor<'_>) -> Vec<String> {
+    // SAFETY: each constraint has the text of an expression.
+    row.checks().iter().filter(|check| check.ccvalid).map(|check| unsafe { catalog::text(check.ccbin) }).collect()
+}
+
+/// Returns a condition that all violating rows meet, if the scan that begins now is that of a [`Verification`].
+///
+/// # Safety
+/// The current memory context outlives the result.
+pub unsafe fn violation<'a>(table: Rel<'_>) -> Option<Tree<'a>> {
+    // SAFETY: the pointer is only compared, and the caller vouches for the context.
+    let (context, build) = unsafe { (pg_sys::CurrentMemoryContext, Builder::current()) };
+    let is_this_scan = |verified: &&Verified| verified.table == table.oid() && verified.context == context;
+    let before = VERIFIED.with_borrow(|all| all.iter().find(is_this_scan).cloned())?;
+    let (row, changes) = (table.descriptor(), table_changes::of(table.oid()));
+    if changes.iter().any(|change| matches!(change, Change::Rewritten(_))) {
+        return None;
+    }
+    let required = row.columns().filter(|it| it.attnotnull && !before.not_null_columns.contains(&it.attnum));
+    let mut violations: Vec<_> =
+        required.map(|it| build.is_null(build.column(1, table.oid(), it.attnum).node())).collect();
+    for text in valid_checks(row).iter().filter(|text| !before.checks.contains(text)) {
+        // SAFETY: the text is that of an expression in the catalog.
+        let check: Tree = unsafe { Tree::new(pg_sys::stringToNode(node::c_string(text)).cast()) };
+        // The scan evaluates its condition as the table's owner, and PostgreSQL as the user.
+        if kind(check) == Kind::Other || check.has_mutable_functions() {
+            return None;
+        }
+        violations.push(build.not(check));
+    }
+    (!violations.is_empty()).then(|| with_defaults(build.or(violations), row, &changes))
+}
+
+/// Replaces the columns that the statement has added, and that the lake therefore lacks, with their values.
+fn with_defaults<'a>(expression: Tree<'a>, row: Descriptor<'_>, changes: &[Change]) -> Tree<'a> {
+    match expression.downcast::<pg_sys::Var>().map(|var| var.varattno()) {
+        Some(number) if changes.contains(&Change::ColumnAdded(number)) && row.column(number).is_stored() => {
+            expression.builder().missing_value(row, number)
+        }
+        Some(_) => expression,
+        // SAFETY: each replacement has the type of its column.
+        None => unsafe { expression.map_children(|child| with_defaults(child, row, changes)) },
+    }
+}
