@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 .PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-outage torture-recovery torture-steps torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
-BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys indexes rollups idle scale,$(WHAT))
+BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys rows indexes rollups idle scale,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter sessions,$(WHAT)),many_sessions.py,$(if $(filter everyday application plans searches migrations,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))))
 INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py
 # Only the command line selects a topic or a version, so that a variable in the environment cannot shorten a full run.
@@ -136,7 +136,7 @@ fuzz: install ## compare random statements and queries on cold tables with a hea
 .PHONY: fuzz-migrations
 fuzz-migrations: install ## compare PostgreSQL, PyIceberg and DuckDB with a heap table after each step of a random migration; STEPS= SEED= CATALOG=rest|embedded|default
 	@COLDFRONT_CASE_LIMIT_S=0 DDL_STEPS=$(or $(STEPS),300) DDL_SEED=$(or $(SEED),$$$$) .local/venv/bin/python -m pytest -q tests/ddl/test_random_migrations.py $(if $(CATALOG),-k $(CATALOG))
-bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|space|logged|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|indexes|rollups|idle|scale|plans|searches|sessions|migrations OPTIONS=
+bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|space|logged|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|rows|indexes|rollups|idle|scale|plans|searches|sessions|migrations OPTIONS=
 	@PROFILE=release $(MAKE) install && .local/venv/bin/python tests/bench/stamp.py && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 ifeq ($(WHAT)$(BENCH_QUERIES),application)
 	@.local/venv/bin/python tests/bench/keys.py tpcb

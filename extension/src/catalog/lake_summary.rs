@@ -22,7 +22,7 @@ use crate::{
         catalog,
         handles::{Field, Snapshot},
         io, own_relations, process,
-        row::Lookup,
+        row::{Lookup, Moment},
         xact,
     },
 };
@@ -71,9 +71,6 @@ pub type Greatest = (String, [u64; 2]);
 
 /// A summary, and whether it covers the current state.
 pub type Found = Option<(Rc<Summary>, bool)>;
-
-/// The number of completed transactions, and the command ID. No summary changes unless one of them does.
-type Moment = (u64, u32);
 
 thread_local! {
     static KNOWN: RefCell<HashMap<TableRef, (Moment, Found, u64)>> = RefCell::default();
@@ -152,7 +149,7 @@ pub fn newest(table: &TableRef) -> Result<Found> {
     if process::is_in_parallel_mode() {
         return Ok(None);
     }
-    let now = (xact::completions(), xact::current_command());
+    let now = Moment::now();
     let known = match KNOWN.with_borrow(|all| all.get(table).cloned()) {
         Some((at, found, fingerprint)) if at == now => return Ok(unless_outdated(found, fingerprint)),
         stale => stale.and_then(|(_, found, _)| found).map(|(summary, _)| summary),

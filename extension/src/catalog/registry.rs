@@ -144,6 +144,8 @@ pub unsafe extern "C-unwind" fn note_write(table: *const c_char) {
     } else if table == c"rollup_view" {
         // Each process reads the list of rollups again after any invalidation.
         oid().into_iter().for_each(inval::announce);
+    } else if [c"iceberg_tables", c"lake_state", c"lake_summary"].contains(&table) {
+        crate::pg::row::Moment::note_write();
     }
 }
 

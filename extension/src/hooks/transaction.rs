@@ -14,7 +14,7 @@ use crate::{
     engine::{rowid, session},
     error::{OrRaise, Result},
     mesh,
-    pg::{held_names, interrupts, locks, switch},
+    pg::{held_names, interrupts, locks, row::Moment, switch},
     rollup,
     scan::verification,
     table,
@@ -111,6 +111,7 @@ fn end(committed: bool) {
     stable_names::end_transaction();
     held_names::end_transaction(committed);
     rowid::reset();
+    Moment::end_transaction();
     switch::note_ddl(false);
     unused::end_transaction(committed);
 }

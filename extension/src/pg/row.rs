@@ -2,19 +2,50 @@
 //!
 //! Nearly every statement on a cold table does that several times, so the TID at which a row was last found is tried first.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+};
 
 use pgrx::pg_sys;
 
 use super::{
     handles::{Field, OpenRel, RegisteredSnapshot, Rel, Snapshot, Tuple},
-    io, process,
+    inval, io, process,
     scans::{Key, KeyScan},
+    xact,
 };
 
 thread_local! {
     /// By relation and by a hash of the key.
     static LAST_TIDS: RefCell<BTreeMap<(u32, u64), (pg_sys::ItemPointerData, pg_sys::Buffer)>> = const { RefCell::new(BTreeMap::new()) };
+    static HAS_WRITTEN: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The latest rows of the tables that hold the state of the lake stay the same for as long as this does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Moment {
+    completions: u64,
+    relation_changes: u64,
+    /// Set once the transaction has written one of those tables. Most never do, and so need not read them for each statement.
+    command: Option<u32>,
+}
+
+impl Moment {
+    pub fn now() -> Self {
+        // A subscription writes without an executor.
+        let command = (HAS_WRITTEN.get() || xact::is_subscription_worker()).then(xact::current_command);
+        Self { completions: xact::completions(), relation_changes: inval::changes(), command }
+    }
+
+    /// Records that the transaction writes one of those tables.
+    pub fn note_write() {
+        HAS_WRITTEN.set(true);
+    }
+
+    pub fn end_transaction() {
+        HAS_WRITTEN.set(false);
+    }
 }
 
 /// A value to look for.
@@ -59,6 +90,7 @@ impl Lookup<'_> {
 
     /// Inserts, updates or deletes the row. The caller has locked out other writers of it, and a snapshot is active.
     pub fn replace<const N: usize>(&self, fields: Option<[Field; N]>) {
+        Moment::note_write();
         let table = OpenRel::table(self.relation, pg_sys::RowExclusiveLock);
         match (self.find(None, |row| row.tid()), &fields) {
             (Some(old), Some(new)) => table.get().update_row(old, new),

@@ -1,5 +1,6 @@
 //! Wrappers for the state of the current transaction and process.
 
+use std::sync::atomic::{AtomicU64, Ordering::Acquire};
 use std::{cell::Cell, ffi::CStr};
 
 use coldfront_core::commit::Running;
@@ -355,6 +356,7 @@ pub fn writing_id() -> pg_sys::TransactionId {
 
 /// Returns a counter that rises whenever a transaction with an ID ends.
 pub fn completions() -> u64 {
-    // SAFETY: the static snapshot is read at once.
-    unsafe { (*pg_sys::GetLatestSnapshot()).snapXactCompletionCount }
+    // SAFETY: the counter is in shared memory, and is aligned. A transaction raises it under the lock under which it leaves
+    // the list of running ones, so whoever has seen it end reads the new value without that lock.
+    unsafe { AtomicU64::from_ptr(&raw mut (*super::compat::transaction_counters()).xactCompletionCount) }.load(Acquire)
 }

@@ -9,7 +9,7 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{row_cutoff::RowCutoff, table::Table, table_changes, tier_tree::Cutoff},
+    catalog::{lake_summary::Summary, row_cutoff::RowCutoff, table::Table, table_changes, tier_tree::Cutoff},
     delta::{self, heap_part, stale_snapshot, stubs::Stubs},
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
@@ -17,7 +17,9 @@ use crate::{
     pg::{
         catalog, config,
         handles::{Rel, Slot, Snapshot},
-        index, locks, xact,
+        index, inval, locks,
+        row::Moment,
+        xact,
     },
     txn::{self, joint, row_sender::ModifyKind},
 };
@@ -43,11 +45,17 @@ pub struct Lake {
     has_timeline: Cell<bool>,
     /// The second in which this process last checked whether the summary needs a refresh.
     pub summary_reviewed: Cell<i64>,
+    /// A summary of the embedded lake that needs no refresh, and when it was last known to cover the latest state.
+    pub complete_summary: RefCell<Option<(Rc<Summary>, Moment)>>,
+    /// The table's indexes have [their routines](super::access::index_routine), which only an invalidation takes away.
+    pub are_indexes_prepared: Cell<bool>,
 }
 
 thread_local! {
     /// The tables that are drained when no statement is running any more.
     pub(super) static DUE: RefCell<Vec<Rc<Lake>>> = const { RefCell::new(Vec::new()) };
+    /// The last description, and the value of [`inval::changes`] for which it holds. Each written row asks several times.
+    static LAST: RefCell<Option<(u64, Rc<Lake>)>> = const { RefCell::new(None) };
 }
 
 /// Whether the session runs the output of pg_dump, in which a table comes before its registry entry.
@@ -66,10 +74,19 @@ impl Lake {
         if is_copy || is_obsolete || heap_part::is_dumping(id) || config::is_binary_upgrade() {
             return Ok(None);
         }
-        match Table::of(id).and_then(|described| described.derived(|| Self::new(table, &described))) {
-            None if !is_loading_dump() => Err(missing(id)),
-            found => Ok(found),
+        if let Some(known) = Self::known(id) {
+            return Ok(Some(known));
         }
+        let changes = inval::changes();
+        let found = Table::of(id).and_then(|described| described.derived(|| Self::new(table, &described)));
+        LAST.set(found.clone().map(|lake| (changes, lake)));
+        if found.is_none() && !is_loading_dump() { Err(missing(id)) } else { Ok(found) }
+    }
+
+    /// Returns the description of a table if it is at hand. Unlike [`Self::of`], this cannot fail.
+    pub fn known(table: pg_sys::Oid) -> Option<Rc<Self>> {
+        let is_valid = |(changes, lake): &&(u64, Rc<Self>)| lake.table == table && *changes == inval::changes();
+        LAST.with_borrow(|last| last.as_ref().filter(is_valid).map(|(_, lake)| lake.clone()))
     }
 
     fn new(opened: Rel<'_>, described: &Table) -> Option<Self> {
@@ -91,6 +108,8 @@ impl Lake {
             is_on_path_lake,
             has_timeline: Cell::new(is_on_path_lake),
             summary_reviewed: Cell::new(0),
+            complete_summary: RefCell::default(),
+            are_indexes_prepared: Cell::new(false),
         })
     }
 
@@ -146,6 +165,8 @@ impl Lake {
             cold: self.cold.clone(),
             has_timeline: self.has_timeline.clone(),
             summary_reviewed: self.summary_reviewed.clone(),
+            complete_summary: self.complete_summary.clone(),
+            are_indexes_prepared: Cell::new(false),
             ..*self
         }
     }

@@ -63,6 +63,12 @@ struct Fetch {
 /// Replaces the routines of the indexes of a table. Unique and exclusion indexes reach the lake, as does any other that a
 /// subscription may search.
 pub fn prepare(table: Rel<'_>) {
+    // An invalidation during the loop below replaces the description, so this one is taken first.
+    let lake = Lake::known(table.oid());
+    if lake.as_ref().is_some_and(|lake| lake.are_indexes_prepared.get()) {
+        return;
+    }
+    let mut has_deferrable_key = false;
     // SAFETY: the table is open. The boundary turns an ERROR into an unwinding panic.
     let identity = || unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| GetRelationIdentityOrPK(table.as_ptr())) };
     let is_keyless_subscriber = xact::is_subscription_worker() && identity() == pg_sys::InvalidOid;
@@ -70,11 +76,13 @@ pub fn prepare(table: Rel<'_>) {
         let (index, form) = (opened.get(), opened.get().index_form());
         let is_key = form.is_exclusion || (form.is_unique && index.class().relam == pg_sys::BTREE_AM_OID);
         // A deferred check locks its index only after this call, and could thereby discard the cache entry.
+        has_deferrable_key |= is_key && !form.is_immediate;
         if is_key && !form.is_immediate && table.is_locked(pg_sys::RowExclusiveLock) {
             locks::relation_to_write(index.oid());
         }
         replace_routine(index, is_key || is_keyless_subscriber);
     }
+    lake.inspect(|lake| lake.are_indexes_prepared.set(!has_deferrable_key));
 }
 
 /// Does nothing for an index that supports only bitmap scans.

@@ -37,7 +37,7 @@ use lake_state::LakeState;
 thread_local! {
     /// The row that the last write created if it was an UPDATE, and the columns of unique keys that it changed.
     static UPDATED: RefCell<Option<(pg_sys::Oid, u64, Vec<i16>)>> = const { RefCell::new(None) };
-    /// The state of the lake in which the last check for a duplicate began.
+    /// The state of the lake in which the last check for a duplicate began. It is unknown if that check needed no state.
     static CHECKED: Cell<LakeState> = const { Cell::new(LakeState::UNKNOWN) };
 }
 
@@ -142,8 +142,10 @@ pub unsafe extern "C-unwind" fn insert(
             }
             is_unique
         };
-        let was_unique = probe(false);
-        insert_entry() & was_unique & probe(true)
+        let (completions, was_unique) = (xact::completions(), probe(false));
+        let was_beyond = probes && CHECKED.get() == LakeState::UNKNOWN;
+        // Only a commit can raise the bounds that have excluded the key.
+        insert_entry() & was_unique & ((was_beyond && xact::completions() == completions) || probe(true))
     }
 }
 

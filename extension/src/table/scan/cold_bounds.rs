@@ -24,6 +24,8 @@ use crate::{
     gucs,
     pg::{
         handles::Snapshot,
+        process,
+        row::Moment,
         tree::{Builder, Set, Tree},
         types, xact,
     },
@@ -65,9 +67,13 @@ impl ColdBounds {
             && !bulk::has_any()
             && session::with(|s| s.txn.write_count()) == 0
         {
-            let found = lake_summary::newest(&lake.cold.table)?;
-            bounds.summary = found.and_then(|(summary, is_current)| is_current.then_some(summary));
-            bounds.review(lake);
+            let now = Moment::now();
+            bounds.summary = complete_summary(lake, now)?;
+            if bounds.summary.is_none() {
+                let found = lake_summary::newest(&lake.cold.table)?;
+                bounds.summary = found.and_then(|(summary, is_current)| is_current.then_some(summary));
+                bounds.review(lake, now);
+            }
         }
         Ok(bounds)
     }
@@ -80,16 +86,18 @@ impl ColdBounds {
     }
 
     /// Asks the drain worker for a new summary if this one is incomplete, or if other programs could outdate it unnoticed.
-    fn review(&self, lake: &Lake) {
-        let now = xact::now() / REVIEW_US;
+    fn review(&self, lake: &Lake, now: Moment) {
+        let second = xact::now() / REVIEW_US;
+        if lake.summary_reviewed.replace(second) == second {
+            return;
+        }
         let is_complete = |summary: &Rc<Summary>| {
             let has = |(attribute, _): &(i16, _)| summary.columns.iter().any(|column| column.attribute == *attribute);
-            summary::wanted_columns(lake).iter().all(has)
+            embedded::is_used() && summary::wanted_columns(lake).iter().all(has)
         };
-        if lake.summary_reviewed.replace(now) != now
-            && !(embedded::is_used() && self.summary.as_ref().is_some_and(is_complete))
-        {
-            shmem::request_summary(lake.delta);
+        match self.summary.clone().filter(is_complete) {
+            Some(summary) => _ = lake.complete_summary.replace(Some((summary, now))),
+            None => shmem::request_summary(lake.delta),
         }
     }
 
@@ -140,6 +148,18 @@ impl ColdBounds {
         let mut needed = tested.filter_map(|bound| side_needs(bound.above, relid, true, all)).peekable();
         needed.peek().is_some().then(|| build.and(needed))
     }
+}
+
+/// Returns the complete summary that this process knows, if the lake is still in the state that it covers. No refresh could
+/// improve it, so it need not be read again.
+fn complete_summary(lake: &Lake, now: Moment) -> Result<Option<Rc<Summary>>> {
+    let known = lake.complete_summary.take().filter(|_| !process::is_in_parallel_mode());
+    let Some((summary, then)) = known else { return Ok(None) };
+    if then != now && lake_summary::state(&lake.cold.table)? != summary.covers {
+        return Ok(None);
+    }
+    lake.complete_summary.replace(Some((summary.clone(), now)));
+    Ok(Some(summary))
 }
 
 /// Returns the conditions as one node, unless there are none.

@@ -6,14 +6,14 @@ use pgrx::pg_sys;
 
 use super::{block_ranges, plan::Plan, sample, table_scan::TableScan};
 use crate::{
-    delta::{bulk::View, heap_part, stand_ins},
+    delta::{self, bulk::View, heap_part, stand_ins},
     error::OrRaise,
     pg::{
         compat,
         executor::{Expression, Filter},
         functions,
         handles::{Rel, Slot, Snapshot},
-        index,
+        index, internals,
         memory::Memory,
         tree::Tree,
         xact,
@@ -25,6 +25,8 @@ enum Phase {
     Start,
     Sequential(pg_sys::TableScanDesc),
     Index,
+    /// A preview has found the only row with the key.
+    Found(pg_sys::ItemPointerData),
     Child(Tree<'static, pg_sys::PlanState>),
     Done,
 }
@@ -183,6 +185,12 @@ impl HeapRows {
                         is_found && lookup.is_unique && !(xact::uses_transaction_snapshot() && is_own(slot));
                     is_found.then_some(slot)
                 }
+                Phase::Found(at) => {
+                    self.phase = Phase::Done;
+                    let (table, snapshot) = (node.table(), node.snapshot());
+                    (internals::fetch_stored(table, at, snapshot, slot) && !delta::hides_row(slot, snapshot))
+                        .then_some(slot)
+                }
                 Phase::Child(child) if sample::is_sample_scan(child) => {
                     std::iter::from_fn(|| pg_sys::ffi::pg_guard_ffi_boundary(|| hot_paths::next(child)))
                         .find(|row| !view.has_original(row.tid()) && !stand_ins::hide(*row, node.snapshot()))
@@ -225,6 +233,15 @@ impl HeapRows {
             // SAFETY: both nodes are initialized.
             unsafe { pg_sys::UpdateChangedParamSet(child.as_ptr(), (*node.plan_state().as_ptr()).chgParam) };
             child.rescan();
+        }
+    }
+
+    /// Rewinds the scan after a preview. If that has found the row with a unique key, the index is not searched again.
+    pub fn end_preview(&mut self, node: TableScan, rows: &[pg_sys::ItemPointerData]) {
+        self.is_previewed = false;
+        self.rewind(node);
+        if let ([only], true) = (rows, self.has_found_key) {
+            self.phase = Phase::Found(*only);
         }
     }
 

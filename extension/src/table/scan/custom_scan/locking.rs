@@ -29,7 +29,7 @@ use crate::{
         memory::in_temporary_context,
         subxact,
         tree::{Kind, Step, Tree, Walk},
-        xact,
+        triggers, xact,
     },
     scan::verification,
     table::{lake::Lake, scan::cold_bounds::ColdBounds},
@@ -69,7 +69,7 @@ pub fn at_start(
     if xact::uses_transaction_snapshot() {
         return Ok(());
     }
-    cold.is_excluded = !may_fail(node, &known) && meets_only_hot_rows((node, plan), lake, &known, (heap, cold));
+    cold.is_excluded = meets_only_hot_rows((node, plan), lake, &known, (heap, cold));
     cold.lacks_lock = cold.is_excluded;
     if cold.lacks_lock {
         return Ok(());
@@ -122,6 +122,11 @@ fn meets_only_hot_rows(
     // The heap part is read only if the values of all conditions are known, and the scan is rewound afterward.
     let is_constant = known.len() == cold.conditions.len() && heap.child.is_none_or(is_independent);
     let is_lookup = is_constant && plan.index.is_some();
+    // The error of a key would be the statement's first event anyway, so it needs no subtransaction.
+    let is_tested_later = is_lookup && runs_first(node);
+    if !is_tested_later && may_fail(node, known) {
+        return false;
+    }
     if !is_lookup && !Gate::new(node, known, ColdBounds::of_cutoff(lake)).is_open() {
         return true;
     }
@@ -129,14 +134,27 @@ fn meets_only_hot_rows(
         return false;
     }
     verification::permit(node.estate(), lake.table);
-    let view = View::default();
+    let (view, mut hot_rows) = (View::default(), Vec::new());
     heap.is_previewed = true;
-    let mut rows = std::iter::from_fn(|| heap.next(node, &view)).enumerate();
-    let are_hot = rows.all(|(count, row)| count < PREVIEW_ROWS && !lake.may_move(row));
+    let are_hot = std::iter::from_fn(|| heap.next(node, &view)).all(|row| {
+        hot_rows.push(row.tid());
+        hot_rows.len() <= PREVIEW_ROWS && !lake.may_move(row)
+    });
     let is_answered = heap.has_found_key || heap.has_null_key;
-    heap.is_previewed = false;
-    heap.rewind(node);
-    are_hot && (is_answered || !cold.gate(node).is_open())
+    heap.end_preview(node, if are_hot { &hot_rows } else { &[] });
+    are_hot && (is_answered || !((is_tested_later && may_fail(node, known)) || cold.gate(node).is_open()))
+}
+
+/// Whether the scan is the only source of an UPDATE or DELETE, and no trigger runs before it.
+fn runs_first(node: TableScan) -> bool {
+    let top = node.estate().statement().and_then(|statement| statement.plan_tree());
+    let is_source =
+        |top: Tree<pg_sys::Plan>| top.is::<pg_sys::ModifyTable>() && top.lefttree() == Some(node.plan_state().plan());
+    top.is_some_and(is_source)
+        && !node.table().class().relispartition
+        && triggers::of(node.table()).is_none_or(|all| {
+            !(all.trig_update_before_statement || all.trig_delete_before_statement || all.trig_insert_before_statement)
+        })
 }
 
 /// Whether a child can run before the rest of its plan is initialized.
