@@ -76,7 +76,7 @@ def open_shop(options: argparse.Namespace) -> Iterator[Shop]:
         if options.write_path and "partitions" in options.on:
             with shop.connect() as db:
                 db.execute("SELECT coldfront.set_write_path('partitions', name, %s) FROM unnest(%s::text[]) AS name", [options.write_path, list(TABLES)])
-        if not options.no_prewarm:
+        if options.prewarm:
             with shop.connect() as db:
                 db.execute(PREWARM, [list(options.on), list(TABLES)])
         yield shop
@@ -157,7 +157,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--hot", action="store_true", help="run only the statements that need only hot rows")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="change a setting of the server; may be repeated")
     parser.add_argument("--write-path", choices=["lake", "wal"], help="change the write path of the tables that are tiered by partitions")
-    parser.add_argument("--no-prewarm", action="store_true", help="let the statements build the indexes and the copies of cold rows")
+    parser.add_argument("--prewarm", action=argparse.BooleanOptionalAction, help="build the indexes and fill the cache first (default: no)")
     parser.add_argument("--explain", action="store_true", help="print PostgreSQL's plans")
     parser.add_argument("--keep", action="store_true", help="keep and reuse a copy of the loaded tables in .local/bench/application-ROWS-*")
     parser.add_argument("--list", action="store_true", help="print the statements' names and the methods by which they are hot, and exit")

@@ -1,6 +1,6 @@
 """Times the queries of tests/lib/everyday.sql in DuckDB on local Parquet files, on indexed heap tables, on decoupled
 tables, and on tables that are tiered by partitions ("tiered") and by rows, with a quarter of their rows hot.
-All tables have the same indexes, which are prewarmed. The lake is the embedded one.
+All tables have the same indexes, and nothing is prewarmed. The lake is the embedded one.
 
 Every answer is compared with the heap's. The program prints a line for each query, writes JSON under .local/bench/,
 and ends with the geometric means. It exits with 1 after a wrong answer or an error, or if the heap timed out and left
@@ -180,8 +180,9 @@ def run(database: Database, options: argparse.Namespace) -> list[dict]:
         runners: dict[str, Runner] = {name: partial(in_postgres, session) for name, session in sessions.items()}
         for session in sessions.values():
             session.execute(f"SET statement_timeout = {int(options.timeout * 1000)}")
-        with database.connect() as db:
-            db.execute(PREWARM, [[name for name in sessions if name != "heap"], list(TABLES)])
+        if options.prewarm:
+            with database.connect() as db:
+                db.execute(PREWARM, [[name for name in sessions if name != "heap"], list(TABLES)])
         if "duckdb" in options.on:
             runners["duckdb"] = partial(in_duckdb, opened.enter_context(open_parquet_copy(database)), options.timeout)
         print(f"milliseconds on {options.rows} rows, best of {options.rounds}")
@@ -204,6 +205,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--timeout", type=float, default=env("BENCH_TIMEOUT", "60"), help="seconds for one run (default: BENCH_TIMEOUT or 60)")
     parser.add_argument("--on", action="append", choices=SYSTEMS, help="run only on the heap and on this system; may be repeated")
     parser.add_argument("--explain", action="store_true", help="print PostgreSQL's plans")
+    parser.add_argument("--prewarm", action="store_true", help="build the indexes and fill the cache first")
     parser.add_argument("--keep", action="store_true", help="keep and reuse the tables in .local/bench/everyday-ROWS; delete it to load them again")
     parser.add_argument("--list", action="store_true", help="print the names of the queries and exit")
     options = parser.parse_args()

@@ -2,7 +2,7 @@
 
 Generated statements run on tables USING iceberg, tiered by rows and tiered by partitions: as planned, under each value of
 coldfront.force_plan, and on indexed heap tables, whose answers they must match. The regret of a statement is the time of
-the chosen plan divided by that of the best one. The caches are warm, and the store is first near and then 30 ms away.
+the chosen plan divided by that of the best one. Nothing is prewarmed, and the store is first near and then 30 ms away.
 The program writes JSON under .local/bench/, ends with one line of figures, and exits with 1 if one misses its goal.
 
 examples:
@@ -62,7 +62,8 @@ def parse_options() -> argparse.Namespace:
     add("--verbose", "-v", action="store_true", help="print the times and plans of every statement")
     add("--list", action="store_true", help="print the statements and exit")
     add("--keep", type=lambda text: Path(text).resolve(), metavar="DIR", help="keep the cluster in this directory, or reuse the one that is there")
-    add("--start", action="store_true", help="only start the kept cluster, with the store near and warm caches")
+    add("--start", action="store_true", help="only start the kept cluster, with the store near")
+    add("--prewarm", action="store_true", help="build the indexes and fill the caches first")
     add("--stop", action="store_true", help="only stop the kept cluster")
     options = parser.parse_args()
     if (options.start or options.stop) and not options.keep:
@@ -108,7 +109,7 @@ def measure(cluster: Cluster, options: argparse.Namespace, results: list[Result]
     for distance in options.distance:
         if DELAYS_S[distance]:
             cluster.move_store(distance)
-        cluster.warm(options.kinds)
+        cluster.prepare(options.kinds, options.prewarm)
         timer.connect()
         began = time.monotonic()
         for number, statement in enumerate(statements, 1):
@@ -157,7 +158,7 @@ def main() -> int:
         prepare(cluster, options)
         if options.start:
             cluster.bypass_proxy()
-            cluster.warm(options.kinds)
+            cluster.prepare(options.kinds, options.prewarm)
             print(f"The schemas are heap, {', '.join(options.kinds)}.\nPGOPTIONS='-c search_path={options.kinds[0]},public' {psql_line(cluster)}")
             stays_running = True
             return 0

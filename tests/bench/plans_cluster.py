@@ -103,11 +103,13 @@ class Cluster(Stack):
         self.store.delay_s = DELAYS_S[distance]
         self.pg.start()
 
-    def warm(self, kinds: list[str]) -> None:
+    def prepare(self, kinds: list[str], prewarms: bool) -> None:
         began = time.monotonic()
         with self.connect() as db:
             # Autovacuum would otherwise change the visibility maps and the pending lists of GIN during the measurements.
             db.execute("VACUUM")
+            if not prewarms:
+                return
             for kind in kinds:
                 for table in plans_data.TABLES:
                     db.execute("SELECT coldfront.prewarm(%s)", [f"{kind}.{table}"])

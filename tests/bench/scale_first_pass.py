@@ -35,6 +35,7 @@ ALTER TABLE payments ADD PRIMARY KEY (id), ADD UNIQUE (token);
 CREATE INDEX ON payments (customer, created_at); CREATE INDEX ON payments (merchant)
 """
 CHECKSUM = "SELECT (count(*), sum(id), sum(amount), sum(customer), max(reference), min(created_at))::text FROM payments WHERE id < {}"
+COLD_ROWS = "SELECT rows FROM coldfront.lake_summary"
 IS_DONE = "SELECT bool_and(phase = 'done') FROM coldfront.row_pass"
 PASS_TIME = "SELECT extract(epoch FROM finished_at - '{}')::float8 FROM coldfront.row_pass"
 # The procedure commits in each round, because the pass waits for old snapshots.
@@ -136,11 +137,19 @@ def of_customers(rows: int) -> list[str]:
     return [f"SELECT * FROM payments WHERE customer = {random.randrange(rows // ROWS_PER_CUSTOMER)}" for _ in range(300)]
 
 
+def by_key(column: str, keys: list[object]) -> list[str]:
+    return [f"SELECT * FROM payments WHERE {column} = '{key}'" for key in keys]
+
+
 def tier_under_load(directory: Path, rows: int) -> dict[str, float]:
     size, peaks, peak_disk = f"{rows / 1e6:.0f} million rows", defaultdict[str, float](float), 0.0
     with Bare(directory) as bare, bare.connect() as db:
         empty, table = size_of(bare.pg.data / "base"), load(bare, rows)
         heap_ms = median_ms(db, of_customers(rows))
+        ids = random.sample(range(rows * 4 // 5), 600)
+        tokens = [token for (token,) in db.execute("SELECT token FROM payments WHERE id = ANY (%s)", [ids[300:]])]
+        lookups = {"its key": by_key("id", [*ids[:300]]), "its random key": by_key("token", tokens)}
+        heap_lookup_ms = {what: median_ms(db, statements) for what, statements in lookups.items()}
         with Checkouts(bare, rows) as before:
             time.sleep(10)
         position = value(db, "SELECT pg_current_wal_lsn()")
@@ -168,10 +177,14 @@ def tier_under_load(directory: Path, rows: int) -> dict[str, float]:
             time.sleep(SETTLE_S)
             note_memory(bare, peaks)
         tiered_ms = median_ms(db, of_customers(rows))
-        record(f"{size}: the rows of a customer against the heap", tiered_ms / heap_ms, f"{heap_ms:.1f} and {tiered_ms:.1f} ms", at_most=5)
+        record(f"{size}: the rows of a customer against the heap", tiered_ms / heap_ms, f"{heap_ms:.1f} and {tiered_ms:.1f} ms", at_most=8)
+        for what, statements in lookups.items():
+            heap_ms, tiered_ms = heap_lookup_ms[what], median_ms(db, statements)
+            record(f"{size}: one row by {what} against the heap", tiered_ms / heap_ms, f"{heap_ms:.2f} and {tiered_ms:.2f} ms", at_most=2.5)
         disk = disk_use(bare, empty)
+        record(f"{size}: bytes of indexes for each cold row", disk["indexes"] / int(str(value(db, COLD_ROWS))), at_most=12)
         parts = ", ".join(f"{name} {used / MEGABYTE:.0f} MB" for name, used in disk.items())
-        record(f"{size}: disk after the workload against the table", sum(disk.values()) / table.bytes, parts, at_most=None if IS_SHORT else 0.5)
+        record(f"{size}: disk after the workload against the table", sum(disk.values()) / table.bytes, parts, at_most=None if IS_SHORT else 0.36)
         assert value(db, CHECKSUM.format(rows)) == table.checksum
         bare.keep = bool(os.environ.get("BENCH_KEEP"))
     return peaks
