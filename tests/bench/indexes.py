@@ -3,7 +3,7 @@
     indexes.py      BENCH_ROWS rows (2 million) in 36 files, and then ten times the rows and files
 
 The keys are scattered over all files, so that pruning cannot help. Each size gets a server of its own, which is restarted
-without its index files before the build. Lookups are prepared statements of one pgbench session, with warm row copies.
+without its index files before the build. Lookups are prepared statements of one pgbench session, with a warm cache.
 """
 
 from __future__ import annotations

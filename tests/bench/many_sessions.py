@@ -105,8 +105,7 @@ def measure(bare: Bare) -> bool:
 
 def main() -> None:
     os.umask(0o022)
-    # Row copies would answer the lookups of so small a table, whereas those of a large one read its pages.
-    settings = {"max_connections": str(max(SESSIONS) + 30), "coldfront.index_size_mb": "8"}
+    settings = {"max_connections": str(max(SESSIONS) + 30)}
     with Bare(LOCAL / "bench" / f"sessions-{os.getpid()}", **settings) as bare:
         with bare.connect() as db:
             load(db, ROWS)

@@ -3,9 +3,8 @@
     migrations.py      BENCH_ROWS ("1000000 10000000"), BENCH_ONLY (a regular expression for the statements)
 
 The wait is the longest transaction of a writer during a migration and in the second after it. The space is the largest growth
-of the data directory in that time, with temporary files. It omits the WAL, and the row copies that the writer's lookups
-cause, which are a cache with a limit of its own. The migrations build on each other, so a selection must include what its
-statements need.
+of the data directory in that time, with temporary files. It omits the WAL. The migrations build on each other, so a
+selection must include what its statements need.
 """
 
 from __future__ import annotations
@@ -90,7 +89,7 @@ def used_bytes(bare: Bare) -> int:
     for path in (*named, *unnamed_files(bare)):
         with suppress(FileNotFoundError):
             found = path.stat()
-            sizes[found.st_ino] = 0 if path.suffix == ".rows" else found.st_size
+            sizes[found.st_ino] = found.st_size
     return sum(sizes.values())
 
 

@@ -107,7 +107,7 @@ def search(db: psycopg.Connection, queries: list[str]) -> tuple[float, list[list
 
 
 def build(db: psycopg.Connection, layout: str, operator_class: OperatorClass) -> float:
-    """Returns the seconds that the index took, with its cold part and the row copies."""
+    """Returns the seconds that the index took, with its cold part and its prewarming."""
     began = time.monotonic()
     db.execute(f"CREATE INDEX search ON items USING gin ({operator_class.column} {operator_class.name})")
     if layout != HEAP:

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
+from cold_indexes import usage
 from conftest import SCRATCH
 from key_twins import Twins, icu_server
-from probe import Running
+from probe import Running, kill_engine
 from recovery import base_backup, discard
 from waiting import wait_until
 
@@ -55,12 +56,13 @@ def test_an_expression_serves_its_order(twins, key):
 
 
 @pytest.mark.parametrize("index", ["(lower(name)) INCLUDE (id, name)", "(name) INCLUDE (id) WHERE id % 2 = 1"])
-def test_included_columns_need_no_data_file(twins, index):
+def test_included_columns_need_no_data_file(bare, twins, index):
     twins.create("id int, name text, other int", NAMES, f"CREATE INDEX ON @ {index}")
     condition = "lower(name) = 'a7' AND name = 'a7' AND id % 2 = 1"
     assert twins.served(f"SELECT id, name FROM @ WHERE {condition}") == [(49, "a7")]
-    assert "Rows From Pages: 0" in twins.plan
-    assert twins.served(f"SELECT other FROM @ WHERE {condition}") and "Rows From Pages: 0" not in twins.plan
+    kill_engine(bare)
+    for columns, from_pages in ("id, name", 0), ("other", 1):
+        assert min(1, usage(twins.db, f"SELECT {columns} FROM t WHERE {condition}")["Rows From Pages"]) == from_pages
 
 
 @pytest.mark.parametrize("column", ["citext", "text COLLATE any_case"])

@@ -69,7 +69,7 @@ def test_damaged_files_change_no_answer(bare, t, how, restarts):
     build(t)
     # One flip per file would seldom hit a block that the queries read.
     for seed in range(20 if how == "flip" else 1):
-        assert damage(sorted(files(bare.pg)), how, random.Random(seed)) >= 4
+        assert damage(sorted(files(bare.pg)), how, random.Random(seed)) >= 2
     if restarts:
         kill_engine(bare)
     compare(t)
@@ -201,7 +201,7 @@ def test_a_cursor_whose_index_disappears(bare, t, loss, order, tmp_path):
     assert [row[0] for row in found] == [row[0] for row in expected] and sorted(found) == sorted(expected)
 
 
-def test_kills_while_runs_and_copies_are_written(bare, t):
+def test_kills_while_runs_are_written(bare, t):
     big = Twins(t.db, "big").create("id int, k text, n int", ROWS.format(1, 150_000))
     big.both("CREATE UNIQUE INDEX @_k ON @ (k)")
 

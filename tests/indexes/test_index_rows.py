@@ -1,4 +1,4 @@
-"""Rows that are decoded from pages or read from copies equal those of the scan and of a heap table."""
+"""Rows that are decoded from pages or read from the cache equal those of the scan and of a heap table."""
 
 import itertools
 import os
@@ -14,6 +14,7 @@ from cold_indexes import SETTINGS, Twins, is_served, prewarm, status, text_rows,
 from compact import Compactor
 from conftest import SCRATCH
 from exchange import NAMES
+from probe import kill_engine
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 # The types and values that `type_matrix` lacks.
@@ -45,9 +46,10 @@ def t(bare):
         yield Twins(db, f"t{next(numbers)}")
 
 
-def compare_sources(t: Twins, query: str = PAGE) -> None:
-    """Each result is stored by the same execution that EXPLAIN describes, because a second one may already find copies."""
+def compare_sources(site, t: Twins, query: str = PAGE) -> None:
+    """Each result is stored by the same execution that EXPLAIN describes, because a second one finds its pages in the cache."""
     expected = text_rows(t.db, query.replace("@", t.heap))
+    kill_engine(site)
     for source, preparation in [("Pages", f"REINDEX TABLE {t.name}"), ("Copies", f"SELECT coldfront.prewarm('{t.name}_pkey')")]:
         t.db.execute(preparation)
         with t.db.transaction(force_rollback=True):
@@ -71,9 +73,9 @@ def test_types_and_codecs(bare, t, codec, tmp_path):
         t.write("DELETE FROM @ WHERE id = 20")
     written = [pq.read_metadata(bare.warehouse / name) for name in bare.files() - before if name.endswith(".parquet")]
     assert {file.row_group(0).column(0).compression for file in written if file.num_columns > 2} == {codec.upper()}
-    compare_sources(t)
+    compare_sources(bare, t)
     Compactor(bare, tmp_path).compact(f"public.{t.name}", "--min-input-files", "2")
-    compare_sources(t)
+    compare_sources(bare, t)
 
 
 def test_keys_and_included_columns_of_each_type(t):
@@ -91,12 +93,12 @@ def test_many_pages_and_delta_encoding(bare, t, tmp_path):
     t.create("id bigint PRIMARY KEY, ts timestamp, v text, a int[]", rows + "generate_series(1, 45000) AS i")
     t.write(f"INSERT INTO @ {rows} generate_series(45001, 45010) AS i")
     query = f"SELECT * FROM @ WHERE id IN {(*range(1, 45010, 1024), *range(1024, 45010, 1024), 45000, 45010)} ORDER BY id"
-    compare_sources(t, query)
+    compare_sources(bare, t, query)
     Compactor(bare, tmp_path).compact(f"public.{t.name}", "--min-input-files", "2")
-    compare_sources(t, query)
+    compare_sources(bare, t, query)
 
 
-def test_indexed_rows_match_a_heap_after_schema_changes(t):
+def test_indexed_rows_match_a_heap_after_schema_changes(bare, t):
     columns = "id int PRIMARY KEY, a text, b text, f real, n numeric(6,2), part int"
     t.create(columns, "SELECT i, 'a' || i, 'b' || i, i / 3.0, i / 7.0, i % 2 FROM generate_series(1, 20) AS i", "WITH (partition_by = 'part')")
     prewarm(t.db, f"{t.name}_pkey")
@@ -112,10 +114,10 @@ def test_indexed_rows_match_a_heap_after_schema_changes(t):
         with t.db.transaction():
             t.both(f"ALTER TABLE @ {change}")
             t.compare(PAGE)
-        # The copies are still those of the former schema.
+        # The cached pages are still those of the former schema.
         t.compare_indexed(PAGE)
         t.write(f"INSERT INTO @ (id, b, part) VALUES ({100 + 2 * number}, 'new', 1)")
-        compare_sources(t)
+        compare_sources(bare, t)
 
 
 def test_a_key_with_a_deferred_default(t):
@@ -142,7 +144,7 @@ def arrow_rows(table, keys) -> pa.Table:
     return pa.Table.from_pylist([dict(zip(NAMES, type_matrix.row(key), strict=True)) for key in keys], table.schema().as_arrow())
 
 
-def test_files_and_deletes_of_pyiceberg(theirs):
+def test_files_and_deletes_of_pyiceberg(own_stack, theirs):
     t, table = theirs
     codecs = ["zstd", "snappy", "gzip", "lz4", "brotli", "uncompressed"]
     for number, codec in enumerate(codecs):
@@ -150,14 +152,14 @@ def test_files_and_deletes_of_pyiceberg(theirs):
         table.transaction().set_properties({"write.parquet.compression-codec": codec, **sizes}).commit_transaction()
         table.append(arrow_rows(table, range(number, 60, len(codecs))))
     index_with_twin(t, range(60))
-    compare_sources(t)
+    compare_sources(own_stack, t)
     t.write("DELETE FROM @ WHERE id = 14")
     table.refresh().delete("id = 7")
     foreign.delete_equal(table, pa.table({"i4": pa.array([128, None], pa.int32())}), {"i4": 3})
     table.append(arrow_rows(table, [2]))
     t.db.execute(f"DELETE FROM {t.heap} WHERE id = 7 OR (id <> 2 AND coalesce(i4, 128) = 128)")
     t.compare_indexed(PAGE)
-    compare_sources(t)
+    compare_sources(own_stack, t)
 
 
 def test_a_file_without_field_ids_is_scanned(theirs):

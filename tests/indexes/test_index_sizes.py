@@ -61,7 +61,7 @@ def test_a_cold_row_takes_at_most_twelve_bytes_of_index(bare, t):
     sizes = {index: status(t.db, index).bytes / ROWS for index in BYTES_MAX}
     print(sizes)
     assert all(0 < sizes[index] < most for index, most in BYTES_MAX.items()), sizes
-    assert sum(path.stat().st_size for path in files(bare.pg) if path.suffix != ".rows") < 12 * ROWS
+    assert sum(path.stat().st_size for path in files(bare.pg)) < 12 * ROWS
 
 
 def test_the_planner_learns_that_keys_come_from_the_data_files(t):

@@ -62,7 +62,8 @@ def test_the_life_of_an_index(bare, db, kind):
         db.execute(statement)
         assert files(bare.pg) == others, statement
     db.execute(f"REINDEX SCHEMA {kind}")
-    assert status(db, "t_pkey")[3:7] == ("not built", 0, 0, 0) and db.notices == []
+    found = status(db, "t_pkey")
+    assert (found.state, found.percent_covered, found.bytes) == ("not built", 0, 0) and db.notices == []
 
 
 @pytest.mark.parametrize(
@@ -136,9 +137,9 @@ def test_the_output_of_a_compaction_is_indexed_before_its_commit(bare, db):
     t.write("INSERT INTO @ VALUES (0, 0)")
     t.both("CREATE INDEX @_n ON @ (n)")
     prewarm(db, "merged_n")
-    compactor, before = Compactor(bare, bare.dir), files(bare.pg, "*.rows")
+    compactor, before = Compactor(bare, bare.dir), files(bare.pg, "*.run")
     compactor.pause_at("claimed", "run", "--table", "public.merged", "--task", "compact", "--min-input-files", "2").kill()
-    assert files(bare.pg, "*.rows") > before
+    assert files(bare.pg, "*.run") > before
     wait_until("the compactor's sessions to end", lambda: not db.execute("SELECT FROM pg_stat_activity WHERE application_name ~ 'compactor'").rowcount)
     compactor.compact("public.merged", "--min-input-files", "2")
     assert status(db, "merged_n")[3:6] == ("ready", 100, 100)

@@ -63,7 +63,7 @@ def test_equal_keys_are_found_through_the_index(twins, column, key, value, other
     with twins.counting() as work:
         found = twins.same(f"{insert}(1, 44) AS i ON CONFLICT ({key.removesuffix(' DESC')}) DO UPDATE SET n = -@.n RETURNING n")
     assert sum(n < 0 for (n,) in found) == 20
-    assert work["seeks"] >= 20 and not work["queries"]
+    assert work["seeks"] and not work["queries"]
 
 
 def test_nulls_and_labels_are_keys(twins):

@@ -233,24 +233,6 @@ def test_the_instances_of_dropped_databases_close(bare, db):
     wait_until("the idle instances to close", lambda: metric("coldfront_engine_instances") <= 5, 120)
 
 
-def test_row_copies_stay_within_their_share(bare, db):
-    rows = "SELECT i, repeat(md5(i::text), 30) FROM generate_series(1, 160000) AS i"
-    db.execute("CREATE TABLE copied (id int, part int GENERATED ALWAYS AS (id / 10000) STORED, body text) USING iceberg WITH (partition_by = 'part')")
-    db.execute(f"INSERT INTO copied (id, body) {rows}; CREATE INDEX ON copied (id)")
-    db.execute("SELECT coldfront.drain('copied')")
-    db.execute("ANALYZE copied")
-    copies, before = lambda: files(bare.pg, "*.rows"), files(bare.pg, "*.rows")  # noqa: E731
-
-    def has_a_copy_for(key: int) -> bool:
-        return all(db.execute(f"SELECT body FROM copied WHERE id = {key + step}").rowcount for step in range(3)) and len(copies() - before) >= 6
-
-    wait_until("some copies", lambda: all([has_a_copy_for(key) for key in range(1, 160_000, 10_000)]))
-    for _ in range(10):
-        assert all(has_a_copy_for(key) for key in range(1, 160_000, 10_000))
-    # All copies would take 150 MB. The share is 64 MiB, and the last copy may exceed it.
-    assert sum(path.stat().st_size for path in copies() - before) < 90e6
-
-
 def test_a_ctid_fetches_one_cold_row(bare, db):
     tiered(bare, db, "placed", 4000)
     ((cold,), (other,), (hot,)) = db.execute("SELECT ctid FROM placed WHERE id IN (7, 3000, 4050) ORDER BY id")
@@ -314,8 +296,13 @@ def test_rows_of_a_table_that_has_outgrown_the_cache():
         twins = Twins(db, "t").create("id int, a uuid, b uuid, c uuid", rows)
         twins.both("CREATE INDEX ON @ (id); ANALYZE @")
         lookups = [f"SELECT * FROM @ WHERE id = {key}" for key in range(1, 300_000, 4999)]
-        for query in lookups * 2:
-            assert twins.compare_indexed(query)["Rows From Pages"] == 1
+        index_files = files(bare.pg)
+        for query in lookups:
+            assert twins.usage(query)["Rows From Pages"] == 1
+            assert twins.compare_indexed(query)["Rows From Copies"] == 1
+        # These lookups unpack every page, which evicts the earlier ones and leaves nothing on the disk.
+        db.execute("DO 'BEGIN FOR key IN 1..300000 BY 400 LOOP PERFORM a, b, c FROM t WHERE id = key; COMMIT; END LOOP; END'")
+        assert twins.usage(lookups[0])["Rows From Pages"] == 1 and files(bare.pg) == index_files
         # The pieces of a block that was verified earlier are still checked.
         for path in bare.warehouse.rglob("*.parquet"):
             content = path.read_bytes()

@@ -7,7 +7,7 @@ from script import Script
 from session import Session
 
 
-def create(mode: Heap, admin: Session, script: Script, with_copies: bool) -> None:
+def create(mode: Heap, admin: Session, script: Script, prewarms: bool) -> None:
     """Some types and values cannot be indexed. The oracle gets the same indexes, because they limit the size of values."""
     for table in script.tables:
         name = f"{mode.schema}.{table.name}"
@@ -18,8 +18,8 @@ def create(mode: Heap, admin: Session, script: Script, with_copies: bool) -> Non
                 mode.must(admin, statement)
         mode.must(admin, f"ANALYZE {name}")
         mode.must(admin, f"REINDEX TABLE {name}")
-        if with_copies:
-            # The copies belong to the table, and outlast the index that has made them.
+        if prewarms:
+            # The cached pages belong to the table, and outlast the index that has loaded them.
             column = identifier(table.columns[0].name)
             admin.run(f"CREATE INDEX copier ON {name} ({column} DESC); SELECT coldfront.prewarm('{mode.schema}.copier'); DROP INDEX {mode.schema}.copier")
 

@@ -151,6 +151,11 @@ impl Cache {
         }
     }
 
+    /// Unlike [`Self::unpacked`], this does not protect the entry from eviction.
+    pub fn has_unpacked(&self, key: Key) -> bool {
+        self.blocks.contains(&key)
+    }
+
     /// A page with a huge value is not kept, because it would evict too much.
     pub fn add_unpacked<T: Any + Send + Sync>(&self, key: Key, value: Arc<T>, bytes: usize) {
         if bytes <= self.memory_bytes / SHARES {

@@ -4,13 +4,14 @@
 //! decoded twice.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use coldfront_core::frame::BATCH_TARGET_BYTES;
 use coldfront_core::index::seek::Values;
 use coldfront_core::index::{Column, Keys};
 
-use super::base::{Error, Result};
-use super::fetch::{Hit, Hits, Projection};
+use super::base::Result;
+use super::fetch::{Hit, Hits, Origin, Projection};
 use super::source::state::State;
 use super::target::Target;
 use crate::request::IsCanceled;
@@ -26,17 +27,18 @@ pub struct KeyReader {
     key_columns: Vec<usize>,
 }
 
+/// The ranges refer to [`ReadRows::bytes`].
 struct ReadRow {
-    key: Vec<u8>,
-    values: Vec<u8>,
-    is_from_pages: bool,
+    key: Range<usize>,
+    values: Range<usize>,
+    origin: Origin,
 }
 
 /// The rows that have been read for one request.
 #[derive(Default)]
 pub struct ReadRows {
     rows: HashMap<Row, ReadRow>,
-    bytes: usize,
+    bytes: Vec<u8>,
 }
 
 impl KeyReader {
@@ -53,7 +55,7 @@ impl KeyReader {
         Ok(Self { projection: Projection::new(target, &columns)?, requested: requested.len(), key_columns })
     }
 
-    /// Reads the first of some rows, and as many others as fill a reply. Without `is_canceled`, it uses only local files.
+    /// Reads the first of some rows, and as many others as fill a reply. Without `is_canceled`, it does nothing slow.
     pub fn read(
         &self,
         target: &Target,
@@ -63,62 +65,53 @@ impl KeyReader {
         is_canceled: Option<IsCanceled<'_>>,
     ) -> Result<()> {
         let mut hits = Hits::default();
-        for row in rows {
-            self.projection.add(target, state, *row, None, &mut hits);
-            if hits.bytes.len() >= BATCH_TARGET_BYTES {
-                break;
-            }
-        }
+        rows.iter().for_each(|row| self.projection.add(target, *row, None, &mut hits));
+        read.rows.reserve(rows.len());
         loop {
-            for Hit { file, position, values, is_from_pages, .. } in hits.rows.extract_if(.., |it| it.values.is_some())
-            {
+            self.projection.decode(target, state, &mut hits, is_canceled)?;
+            for Hit { file, position, values, origin, .. } in hits.rows.extract_if(.., |it| it.values.is_some()) {
                 let (key, values) = self.split(target, &hits.bytes[values.unwrap_or_default()]);
-                read.bytes += key.len() + values.len();
-                read.rows.insert((file, position), ReadRow { key, values, is_from_pages });
+                let [key, values] = [&key, values].map(|bytes| append(&mut read.bytes, bytes));
+                read.rows.insert((file, position), ReadRow { key, values, origin });
             }
             if hits.rows.is_empty() || (read.is_full() && read.rows.contains_key(&rows[0])) {
                 return Ok(());
             }
-            self.projection.decode(target, state, &mut hits, is_canceled.ok_or(Error::Slow)?)?;
         }
     }
 
     /// Returns the key and the requested values of a row.
-    fn split(&self, target: &Target, row: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        let (all, mut rest) = (Vec::from_iter(Values(row)), Values(row));
+    fn split<'r>(&self, target: &Target, row: &'r [u8]) -> (Vec<u8>, &'r [u8]) {
+        let mut rest = Values(row);
         rest.by_ref().take(self.requested).for_each(drop);
-        (target.layout.key(self.key_columns.iter().map(|at| all[*at])), row[..row.len() - rest.0.len()].to_vec())
+        let key = target.layout.key(self.key_columns.iter().map(|at| Values(row).nth(*at).flatten()));
+        (key, &row[..row.len() - rest.0.len()])
     }
+}
+
+fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
+    buffer.extend_from_slice(bytes);
+    buffer.len() - bytes.len()..buffer.len()
 }
 
 impl ReadRows {
     pub fn key(&self, row: Row) -> Option<&[u8]> {
-        self.rows.get(&row).map(|row| &row.key[..])
+        self.rows.get(&row).map(|row| &self.bytes[row.key.clone()])
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
     }
 
     pub fn is_full(&self) -> bool {
-        self.bytes >= BATCH_TARGET_BYTES
+        self.bytes.len() >= BATCH_TARGET_BYTES
     }
 
     /// Adds a row with its values, or returns false if it has not been read.
     pub fn add(&self, (file, position): Row, hits: &mut Hits) -> bool {
         let Some(row) = self.rows.get(&(file, position)) else { return false };
-        let [key, values] = [&row.key, &row.values].map(|bytes| {
-            hits.bytes.extend_from_slice(bytes);
-            hits.bytes.len() - bytes.len()..hits.bytes.len()
-        });
-        hits.rows.push(Hit { file, position, key, values: Some(values), is_from_pages: false });
+        let [key, values] = [&row.key, &row.values].map(|range| append(&mut hits.bytes, &self.bytes[range.clone()]));
+        hits.rows.push(Hit { file, position, key, values: Some(values), origin: row.origin });
         true
-    }
-
-    pub fn has_used_pages(&self) -> bool {
-        self.rows.values().any(|row| row.is_from_pages)
-    }
-
-    /// Marks the hits whose values came from pages. This must come last, because marked hits would be decoded again.
-    pub fn mark_pages(&self, hits: &mut Hits) {
-        for hit in &mut hits.rows {
-            hit.is_from_pages |= self.rows.get(&(hit.file, hit.position)).is_some_and(|row| row.is_from_pages);
-        }
     }
 }

@@ -10,7 +10,7 @@ use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use coldfront_core::frame::Failure;
-use coldfront_core::index::seek::Values;
+use coldfront_core::index::seek::{Values, push_value};
 use coldfront_lake::LakeError;
 use futures::future::join_all;
 
@@ -231,9 +231,14 @@ impl Target {
     ) -> Result<()> {
         let file = base::wait(&io.objects, is_canceled, OpenFile::open(io, &file.data))?;
         for part in positions.chunk_by(|a, b| file.group_of(*a) == file.group_of(*b)) {
-            let reading = file.fetch(file.group_of(part[0]), &self.layout.fields, part);
-            let rows = base::wait(&io.objects, is_canceled, reading)?;
-            part.iter().zip(rows).try_for_each(|(position, row)| consume(*position, &row))?;
+            let reading = file.read_pages(file.group_of(part[0]), &self.layout.fields, part);
+            let decoded = base::wait(&io.objects, is_canceled, reading)?.decode()?;
+            let (mut columns, mut row) = (decoded.columns(), Vec::new());
+            for position in part {
+                row.clear();
+                columns.iter_mut().for_each(|column| push_value(&mut row, column.next().flatten()));
+                consume(*position, &row)?;
+            }
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use super::base::{Error, Result, lock};
 use super::build::Batches;
 use super::files::run::Run;
 use super::files::segment::Segment;
+use super::prewarm;
 use super::registry::{Table, View};
 use super::source::files::LiveFile;
 use super::source::keys::Layout;
@@ -43,8 +44,8 @@ impl Owner<'_> {
                 Build::No | Build::OnlyFilters => Ok(()),
                 Build::Start => target.start_build(state, is_canceled),
                 Build::Wait => target.build_all(state, is_canceled),
-                Build::WaitAndCopy => {
-                    target.build_all(state, is_canceled).and_then(|()| target.copy_all(state, is_canceled))
+                Build::Prewarm => {
+                    target.build_all(state, is_canceled).and_then(|()| target.prewarm(state, is_canceled))
                 }
             }
         })
@@ -82,7 +83,7 @@ impl Owner<'_> {
             // Backends open the filters by name, so a descriptor or a cached block must not hide a missing file.
             let runs = [target.index.runs(), target.index.filters()].concat();
             if runs.iter().flat_map(|run| run.files()).filter(|file| file.check_size().is_err()).count() > 0 {
-                target.table.remove_damaged(&target.index);
+                target.index.remove_damaged();
             }
             work(&target, &state)?;
             describe(&target, &state, is_canceled)
@@ -146,20 +147,6 @@ impl Target {
         Ok(())
     }
 
-    fn copy_all(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<()> {
-        state.load_deletes(state.files.numbers(), is_canceled)?;
-        let mut files: Vec<_> = state.files.iter().collect();
-        files.sort_by_key(|file| Reverse(file.data.sequence_number));
-        for file in files {
-            match self.copy(&state.io, file, 0..file.data.rows, is_canceled) {
-                Err(Error::Full | Error::Unwritable(_)) => break,
-                Err(Error::Declined(_)) => {}
-                other => other?,
-            }
-        }
-        Ok(())
-    }
-
     /// Returns only what a key check needs, which takes no time for each file.
     fn describe_filters(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<Coverage> {
         let view = self.view(state, is_canceled)?;
@@ -178,10 +165,10 @@ impl Target {
         let lacks_keys = runs.iter().any(|run| lacks_keys(run, state, &view));
         let obstacle = uncovered.iter().find_map(|file| self.obstacle(file));
         let filters = self.describe_filters(state, is_canceled)?.filters;
-        let cache = Some(CacheReport { copied_percent: self.expected_copied_percent(state), latency_us: 0 });
-        let (copied_rows, contents) = (self.copied_rows(state), lock(&self.index.contents));
+        let cache = Some(CacheReport { fitting_percent: prewarm::fitting_percent(state), latency_us: 0 });
+        let (cached_rows, contents) = (self.cached_rows(state), lock(&self.index.contents));
         Ok(Coverage {
-            copied_rows,
+            cached_rows,
             cache,
             is_building: is_building && !uncovered.is_empty(),
             uncovered: uncovered.into_iter().map(name_and_rows).collect(),

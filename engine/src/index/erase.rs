@@ -19,7 +19,6 @@ impl Store {
             table.clear();
         }
         self.disk.forget_blocks();
-        self.rows.evict_all();
         self.note_more_room();
         // What is left belongs to unfinished builds, or could not be removed, which `clear` does not report.
         for file in &files {

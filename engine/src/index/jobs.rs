@@ -1,4 +1,4 @@
-//! The threads for background work. Each kind of work has one, so that a long build delays neither drains nor row copies.
+//! The threads for background work. Each kind of work has one, so that a long build does not delay drains.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
@@ -12,14 +12,13 @@ const QUEUE_MAX: usize = 1024;
 pub enum Lane {
     /// Lookups wait for this work, so it has their priority.
     Short,
-    Copies,
     Long,
 }
 
 type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
-pub struct Jobs([OnceLock<SyncSender<Job>>; 3]);
+pub struct Jobs([OnceLock<SyncSender<Job>>; 2]);
 
 impl Jobs {
     /// Returns false if the job was dropped.
@@ -31,7 +30,6 @@ impl Jobs {
 fn start(lane: Lane) -> SyncSender<Job> {
     let (name, niceness) = match lane {
         Lane::Short => ("index-short", 0),
-        Lane::Copies => ("index-copies", 5),
         Lane::Long => ("index-long", 10),
     };
     let (queue, jobs) = mpsc::sync_channel::<Job>(QUEUE_MAX);

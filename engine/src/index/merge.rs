@@ -113,7 +113,7 @@ impl Merge {
                 replaced.iter().for_each(|run| run.remove());
                 start(&self.store, &self.table, &self.index, now_ms());
             }
-            Err(Error::Lost) => _ = self.table.remove_damaged(&self.index),
+            Err(Error::Lost) => _ = self.index.remove_damaged(),
             Err(error) => {
                 tracing::debug!(%error, "could not merge the runs of an index");
                 let mut contents = lock(&self.index.contents);

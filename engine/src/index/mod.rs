@@ -1,4 +1,4 @@
-//! Indexes on cold rows, and copies of those rows, in local files (`docs/internals/indexes.md`).
+//! Indexes on cold rows in local files (`docs/internals/indexes.md`).
 //!
 //! All these files are derived and disposable. One that is missing, stale or damaged may cost time, but never changes an
 //! answer: a request is served only if every data file that may have its rows is in an intact run.
@@ -8,9 +8,9 @@
 //! | `seek`, `coverage`, `verify`, `upkeep`, `erase` | the requests, and work that follows commits or the clock |
 //! | `abridged` | the whole keys of the abridged rows that a lookup meets |
 //! | `fetch`, `bitmap`, `build` | the values of rows; their positions alone; new runs |
-//! | `copies`, `filters`, `merge`, `reread` | writing row copies and bare filters; merging runs, also abridged ones |
+//! | `prewarm`, `filters`, `merge`, `reread` | filling the cache of pages; writing bare filters; merging runs, also abridged ones |
 //! | `target` | an index in one state of its table |
-//! | `store`, `registry`, `jobs` | the disk limit; the runs and copies of each table; background threads |
+//! | `store`, `registry`, `jobs` | the disk limit; the runs of each table; background threads |
 //! | `source` | the files, rows and keys of a table |
 //! | `files` | the format of local files |
 
@@ -18,7 +18,6 @@ mod abridged;
 mod base;
 mod bitmap;
 mod build;
-mod copies;
 mod coverage;
 mod erase;
 mod fetch;
@@ -26,6 +25,7 @@ mod files;
 mod filters;
 mod jobs;
 mod merge;
+mod prewarm;
 mod registry;
 mod reread;
 mod seek;

@@ -1,7 +1,7 @@
-//! The runs, row copies and recent states of a table. No lock here is held while the lake is read.
+//! The runs and recent states of a table. No lock here is held while the lake is read.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -166,20 +166,20 @@ impl Index {
         taken.len() as u64
     }
 
+    /// Removes the runs that could not be read.
+    pub fn remove_damaged(&self) -> u64 {
+        let torn = self.remove(|run| run.is_damaged() && !run.has_unexplained_damage());
+        let damaged = self.remove(|run| run.has_unexplained_damage());
+        note_torn(torn);
+        note_damage(self, damaged);
+        torn + damaged
+    }
+
     pub fn clear(&self) {
         let old = std::mem::take(&mut *lock(&self.contents));
         old.runs.iter().chain(&old.filters).for_each(|run| run.remove());
     }
 }
-
-/// The rows of one row group, as a run without keys.
-pub struct RowCopy {
-    pub run: Run,
-    pub used_ms: AtomicU64,
-}
-
-/// The schema, the data file and the first position of a row copy.
-pub type CopyId = (Id, Id, u64);
 
 /// What is known about the files that a table still has.
 #[derive(Default)]
@@ -188,7 +188,7 @@ pub struct History {
     /// The sequence number and the files of the newest committed state, and the files of the last one loaded.
     pub newest: Option<(i64, Ids)>,
     last: Ids,
-    /// Since when the files of runs and copies have been in no state.
+    /// Since when the files of runs have been in no state.
     pub absent_ms: HashMap<Id, u64>,
 }
 
@@ -203,23 +203,18 @@ pub struct Table {
     pub id: Id,
     /// The names of files do not show it, so it is known only once the table has been used.
     pub uuid: OnceLock<String>,
-    /// A run or a copy that was begun before an erasure may have erased rows, and is discarded.
+    /// A run that was begun before an erasure may have erased rows, and is discarded.
     pub erasures: AtomicU64,
     pub indexes: Mutex<HashMap<Id, Arc<Index>>>,
-    pub copies: Mutex<BTreeMap<CopyId, Arc<RowCopy>>>,
-    /// How many requests have recently decoded pages of each row group.
-    pub fetches: Mutex<HashMap<CopyId, u64>>,
     /// The bytes that lookups have unpacked from the large pages of each data file.
     pub large_page_bytes: Mutex<HashMap<Id, u64>>,
-    /// The copies have taken their share of the disk, so single rows are cached in memory instead.
-    pub has_all_copies: AtomicBool,
     pub history: Mutex<History>,
     /// The last commit whose files have yet to be indexed.
     pub committed: Mutex<Option<Version>>,
 }
 
 impl Table {
-    /// Returns how the names of the files of an index or a schema begin.
+    /// Returns how the names of the files of an index begin.
     pub fn prefix(&self, id: Id) -> String {
         format!("{:032x}-{id:032x}", self.id)
     }
@@ -260,43 +255,8 @@ impl Table {
         Ok(state)
     }
 
-    pub fn copy_of(&self, (schema, file, position): CopyId) -> Option<Arc<RowCopy>> {
-        let copies = lock(&self.copies);
-        let (id, copy) = copies.range(..=(schema, file, position)).next_back()?;
-        ((id.0, id.1) == (schema, file) && position <= copy.run.last().2).then(|| copy.clone())
-    }
-
-    pub fn add_copy(&self, schema: Id, run: Run, used_ms: u64) {
-        let id = (schema, run.members[0].id, run.last().2 + 1 - run.rows());
-        lock(&self.copies).entry(id).or_insert_with(|| {
-            run.keep();
-            Arc::new(RowCopy { run, used_ms: used_ms.into() })
-        });
-        lock(&self.fetches).remove(&id);
-    }
-
-    pub fn remove_copies(&self, is_removed: impl Fn(&CopyId, &RowCopy) -> bool) -> u64 {
-        let taken: Vec<_> = lock(&self.copies).extract_if(.., |id, copy| is_removed(id, copy)).collect();
-        taken.iter().for_each(|(_, copy)| copy.run.remove());
-        taken.len() as u64
-    }
-
-    /// Removes the runs and copies that could not be read. Damaged copies are counted for the index that found them.
-    pub fn remove_damaged(&self, index: &Index) -> u64 {
-        let remove = |is_removed: fn(&Run) -> bool| {
-            index.remove(|run| is_removed(run)) + self.remove_copies(|_, copy| is_removed(&copy.run))
-        };
-        let torn = remove(|run| run.is_damaged() && !run.has_unexplained_damage());
-        let damaged = remove(Run::has_unexplained_damage);
-        note_torn(torn);
-        note_damage(index, damaged);
-        torn + damaged
-    }
-
     pub fn clear(&self) {
         self.indexes().iter().for_each(|index| index.clear());
-        self.remove_copies(|_, _| true);
-        lock(&self.fetches).clear();
         *lock(&self.history) = History::default();
     }
 }

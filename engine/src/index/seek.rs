@@ -16,9 +16,10 @@ use super::abridged::{KeyReader, ReadRows};
 use super::base::{self, Error, Id, Result, now_ms};
 use super::bitmap::Bitmaps;
 use super::build::{self, SMALL_ROWS};
-use super::fetch::{Hit, Hits, Projection};
+use super::fetch::{Hit, Hits, IMMEDIATE_ROWS_MAX, Origin, Projection};
 use super::files::cursor::{Cursor, Input, Merged, Recall};
 use super::files::run::CHECK_ROWS;
+use super::prewarm;
 use super::registry::View;
 use super::source::files::{Bounds, LiveFile};
 use super::source::state::{State, Version};
@@ -76,7 +77,7 @@ impl Lookup {
         seek::encode(&Reply { uncovered_files: uncovered.max(1) as u32, files, ..self.head() })
     }
 
-    /// Answers a request if that takes only a little work on local files.
+    /// Answers a request if that takes only a little work on the cache and on local files.
     pub fn seek_now(&self, state: &State, seek: &Seek) -> Option<Vec<u8>> {
         let (target, columns, keys) = self.plan.as_ref()?;
         let view = target.cached_view(state)?;
@@ -107,7 +108,7 @@ impl Lookup {
         for _ in 0..ATTEMPTS {
             match attempt() {
                 Ok(reply) => return Ok(reply),
-                Err(Error::Lost) => _ = target.table.remove_damaged(&target.index),
+                Err(Error::Lost) => _ = target.index.remove_damaged(),
                 Err(error) => return error.tolerate(&state.io.objects).map(|()| self.decline(1)),
             }
         }
@@ -179,7 +180,7 @@ impl<'a> Search<'a> {
         let (mut read, mut requests_before) = (ReadRows::default(), requests());
         let mut found = self.find(&read)?;
         loop {
-            let has_enough = read.is_full() && found.hits.rows.first().is_some_and(|hit| !is_unread(hit));
+            let has_enough = read.is_full() && found.hits.rows.first().is_some_and(|hit| hit.origin != Origin::Unread);
             if !found.unknown.is_empty() {
                 self.state.load_deletes(found.unknown.into_iter(), self.may_wait()?)?;
                 requests_before = requests();
@@ -190,14 +191,13 @@ impl<'a> Search<'a> {
             }
             found = self.find(&read)?;
         }
-        let needs_pages = found.hits.rows.iter().any(|hit| hit.is_from_pages);
+        let needs_pages = found.hits.rows.iter().any(Hit::awaits_pages);
         if needs_pages {
-            self.columns.decode(self.target, self.state, &mut found.hits, self.may_wait()?)?;
+            self.columns.decode(self.target, self.state, &mut found.hits, self.is_canceled)?;
         }
-        if needs_pages || read.has_used_pages() {
-            read.mark_pages(&mut found.hits);
+        if needs_pages || !read.is_empty() {
             head.cache = Some(CacheReport {
-                copied_percent: self.target.expected_copied_percent(self.state),
+                fitting_percent: prewarm::fitting_percent(self.state),
                 latency_us: if requests() > requests_before { self.state.io.objects.latency_us() as u32 } else { 0 },
             });
         }
@@ -276,7 +276,7 @@ impl<'a> Search<'a> {
                     self.add_unless_deleted((file, position), Some(&row.cursor), found)?
                 }
                 (_, Some((_, file)), position) if !self.is_before(range, row) => {
-                    self.add_abridged((file, position), read, found)
+                    self.add_abridged((file, position), read, found)?
                 }
                 _ => {}
             }
@@ -304,21 +304,23 @@ impl<'a> Search<'a> {
         let is_deleted = self.state.is_deleted(row.0, row.1);
         if is_deleted != Some(true) {
             found.unknown.extend(is_deleted.is_none().then_some(row.0));
-            self.columns.add(self.target, self.state, row, entry, &mut found.hits);
-            if is_deleted.is_none() || found.hits.rows.last().is_some_and(|hit| hit.is_from_pages) {
+            self.columns.add(self.target, row, entry, &mut found.hits);
+            let rows = &found.hits.rows;
+            if is_deleted.is_none() || (rows.len() > IMMEDIATE_ROWS_MAX && rows.last().is_some_and(Hit::awaits_pages)) {
                 self.may_wait()?;
             }
         }
         Ok(())
     }
 
-    fn add_abridged(&self, (file, position): (usize, u64), read: &ReadRows, found: &mut Found) {
+    fn add_abridged(&self, (file, position): (usize, u64), read: &ReadRows, found: &mut Found) -> Result<()> {
         let is_deleted = self.state.is_deleted(file, position);
         found.unknown.extend(is_deleted.is_none().then_some(file));
         if is_deleted != Some(true) && !read.add((file, position), &mut found.hits) {
             found.unread.push((file, position));
-            found.hits.rows.push(Hit { file, position, key: 0..0, values: None, is_from_pages: false });
+            found.hits.rows.push(Hit { file, position, key: 0..0, values: None, origin: Origin::Unread });
         }
+        if found.unread.len() > IMMEDIATE_ROWS_MAX { self.may_wait().map(drop) } else { Ok(()) }
     }
 
     /// Whether an abridged row is known to lie before the place at which a range begins or resumes.
@@ -377,7 +379,8 @@ impl<'a> Search<'a> {
                 reply.files.len() as u32 - 1
             });
             reply.rows.push((*number, hit.position));
-            reply.rows_from_pages += u32::from(hit.is_from_pages);
+            reply.keys.extend(self.seek.lists_keys.then(|| hits.bytes[hit.key.clone()].to_vec()));
+            reply.rows_from_pages += u32::from(hit.origin == Origin::Pages);
             bytes += values.len();
         }
         if bytes > FRAME_MAX_BYTES / 2 {
@@ -406,10 +409,6 @@ impl<'a> Search<'a> {
         }
         Ok(out)
     }
-}
-
-fn is_unread(hit: &Hit) -> bool {
-    hit.values.is_none() && !hit.is_from_pages
 }
 
 /// Returns the key, the file and the position of the last row that was returned, if there was one.

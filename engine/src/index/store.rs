@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use bytes::Bytes;
 use coldfront_core::machine;
 use metrics::{Counter, counter};
 use tokio::sync::Semaphore;
 
 use super::base::{Error, Id, MINUTE_MS, Result, id_of, lock, now_ms, unix_ms};
 use super::files::disk::{Disk, DiskFile, TEMPORARY};
-use super::files::run::{COPY, FILTER, PART, RUN, Run};
+use super::files::run::{FILTER, PART, RUN, Run};
 use super::jobs::Jobs;
 use super::registry::{Index, Obstacle, Table, note_damage, note_torn};
 use crate::free_space::Space;
@@ -23,8 +22,8 @@ pub(super) const DEFAULT: u64 = u64::MAX;
 const UNKNOWN: u64 = u64::MAX - 1;
 /// Whatever the setting is, half of the available space stays free, up to this size.
 const SPARE_BYTES: u64 = 2 << 30;
-/// The approximate memory that a cached row needs in addition to its values.
-const CACHED_ROW_BYTES: usize = 200;
+/// The extension of the row copies that releases up to 0.5.0 have left.
+const FORMER_COPY: &str = "rows";
 /// The bounds of the pages that one lookup reads at a time.
 const REQUEST_PAGE_KB_MIN: u64 = 4 << 10;
 const REQUEST_PAGE_KB_MAX: u64 = 64 << 10;
@@ -40,7 +39,6 @@ pub fn directory_in_cache(cache: &Path, state: &Path) -> PathBuf {
 /// What needs space, which determines what may be evicted for it.
 #[derive(Clone, Copy)]
 pub enum Purpose<'a> {
-    Copy,
     Merge,
     /// A run for files from this sequence number on.
     Build(&'a Index, i64),
@@ -53,8 +51,6 @@ pub struct Store {
     pub(super) disk: Arc<Disk>,
     pub(super) jobs: Jobs,
     pub(super) seeks: Counter,
-    /// Rows that were decoded from pages, by their columns, their file and their position.
-    pub(super) rows: foyer::Cache<(Id, Id, u64), Bytes>,
     /// The kibibytes of pages that all lookups together may hold while they decode them, and the most that one may take.
     pub(super) page_kb: Semaphore,
     pub(super) request_page_kb: u32,
@@ -74,9 +70,6 @@ impl Store {
             disk: Disk::new(directory, (memory_mb << 20) as usize),
             jobs: Jobs::default(),
             seeks: counter!(names::INDEX_SEEKS_TOTAL),
-            rows: foyer::CacheBuilder::new((memory_mb << 20) as usize / 2)
-                .with_weighter(|_, row: &Bytes| CACHED_ROW_BYTES + row.len())
-                .build(),
             tables: OnceLock::new(),
             size_mb: UNKNOWN.into(),
             evicting: Mutex::default(),
@@ -118,7 +111,6 @@ impl Store {
     /// Lets what did not fit be tried again.
     pub(super) fn note_more_room(&self) {
         self.indexes().iter().for_each(|index| lock(&index.contents).no_room = None);
-        self.tables().iter().for_each(|table| lock(&table.fetches).clear());
     }
 
     pub(super) fn limit(&self) -> u64 {
@@ -147,33 +139,15 @@ impl Store {
         let rest = self.limit().checked_sub(bytes).ok_or(Error::Full)?;
         let fits = || self.disk.used() <= rest;
         if !fits() {
-            self.evict_copies(purpose, &fits);
-        }
-        if !fits() {
             self.evict_runs(purpose, &fits);
         }
         if fits() { Ok(evicting) } else { Err(Error::Full) }
     }
 
-    fn evict_copies(&self, purpose: Purpose<'_>, fits: &dyn Fn() -> bool) {
-        let before_ms = if matches!(purpose, Purpose::Copy) { now_ms() - RECENT_MS } else { u64::MAX };
-        let (tables, mut copies) = (self.tables(), Vec::new());
-        for table in &tables {
-            copies.extend(lock(&table.copies).iter().map(|(id, copy)| (copy.used_ms.load(Relaxed), table, *id)));
-        }
-        copies.retain(|(used_ms, ..)| *used_ms < before_ms);
-        copies.sort_unstable_by_key(|(used_ms, ..)| *used_ms);
-        for (_, table, id) in copies.into_iter().take_while(|_| !fits()) {
-            let Some(copy) = lock(&table.copies).remove(&id) else { continue };
-            copy.run.remove();
-            counter!(names::INDEX_EVICTIONS_TOTAL, "kind" => "copy").increment(1);
-        }
-    }
-
     fn evict_runs(&self, purpose: Purpose<'_>, fits: &dyn Fn() -> bool) {
         let (mut others, recent_ms) = (self.indexes(), now_ms() - RECENT_MS);
         match purpose {
-            Purpose::Copy | Purpose::Merge => return,
+            Purpose::Merge => return,
             Purpose::Build(own, _) => {
                 let (was_evicted, own_ms) = (lock(&own.contents).was_evicted, own.used_ms.load(Relaxed));
                 let before_ms = if was_evicted || own_ms < recent_ms { own_ms.min(recent_ms) } else { u64::MAX };
@@ -229,7 +203,7 @@ fn table_in(tables: &mut Tables, id: Id) -> Arc<Table> {
     tables.entry(id).or_insert_with(|| Arc::new(Table { id, ..Table::default() })).clone()
 }
 
-/// Reads the headers of all runs and copies. Files that none of them names are dropped, and thereby removed.
+/// Reads the headers of all runs. Files that none of them names are dropped, and thereby removed.
 fn load(disk: &Arc<Disk>) -> Tables {
     let (mut tables, mut parts, mut headers) = (Tables::new(), HashMap::new(), Vec::new());
     let boot_time = machine::boot_time();
@@ -239,18 +213,17 @@ fn load(disk: &Arc<Disk>) -> Tables {
         let (Some(table), Some(id), Ok(metadata)) = (ids.next(), ids.next(), entry.metadata()) else { continue };
         let file = || DiskFile::found(disk, entry.path(), &metadata, boot_time);
         match name.rsplit('.').next().unwrap_or_default() {
-            kind @ (RUN | COPY | FILTER) => {
+            kind @ (RUN | FILTER) => {
                 headers.push((table, id, kind.to_owned(), metadata.modified().map_or(0, unix_ms), file()))
             }
             PART => parts.extend([file()].map(|file| (file.identity, file))),
-            TEMPORARY => file().remove(),
+            TEMPORARY | FORMER_COPY => file().remove(),
             _ => {}
         }
     }
     for (table, id, kind, used_ms, file) in headers {
         let (table, may_be_torn) = (table_in(&mut tables, table), file.may_be_torn.load(Relaxed));
         match Run::load(file, &mut parts) {
-            Ok(run) if kind == COPY => table.add_copy(id, run, used_ms),
             Ok(run) if kind == FILTER => lock(&table.index(id).contents).add_filter(run),
             Ok(run) => {
                 table.index(id).used_ms.fetch_max(used_ms, Relaxed);

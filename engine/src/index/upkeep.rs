@@ -10,7 +10,6 @@ use coldfront_core::index::requests::FutureFile;
 use iceberg::spec::TableMetadata;
 
 use super::base::{self, Id, MINUTE_MS, Result, lock, now_ms};
-use super::build::{SMALL_ROWS, rows_of};
 use super::files::run::Run;
 use super::jobs::Lane;
 use super::merge;
@@ -44,9 +43,6 @@ impl Store {
                 if elapsed_ms.is_multiple_of(SWEEP_MS) {
                     store.sweep(now_ms());
                 }
-                if elapsed_ms.is_multiple_of(RECENT_MS) {
-                    store.tables().iter().for_each(|table| lock(&table.fetches).clear());
-                }
                 if store.disk.used() > 0 {
                     store.shrink();
                 }
@@ -71,7 +67,6 @@ impl Store {
                 used_ms + UNUSED_MS < now_ms
                     || run.members.iter().all(|file| file.is_void || expired.contains(&file.id))
             };
-            table.remove_copies(|_, copy| is_obsolete(&copy.run, copy.used_ms.load(Relaxed)));
             for index in table.indexes() {
                 index.remove(|run| is_obsolete(run, index.used_ms.load(Relaxed)));
                 remove_needless_filters(&index);
@@ -89,9 +84,7 @@ impl Store {
                 Arc::strong_count(index) > 1 || has_news || contents.runs().len() + contents.filters().len() > 0
             });
         }
-        self.registry().retain(|_, table| {
-            Arc::strong_count(table) > 1 || !lock(&table.indexes).is_empty() || !lock(&table.copies).is_empty()
-        });
+        self.registry().retain(|_, table| Arc::strong_count(table) > 1 || !lock(&table.indexes).is_empty());
     }
 }
 
@@ -111,7 +104,7 @@ fn remove_needless_filters(index: &Index) {
 }
 
 fn note_absent_files(table: &Table, now_ms: u64) {
-    let mut files: Vec<Id> = lock(&table.copies).keys().map(|id| id.1).collect();
+    let mut files: Vec<Id> = Vec::new();
     for run in table.indexes().iter().flat_map(|index| [index.runs(), index.filters()].concat()) {
         files.extend(run.members.iter().map(|member| member.id));
     }
@@ -151,7 +144,7 @@ impl Owner<'_> {
         });
     }
 
-    /// Indexes files that are about to replace others, and copies their rows if most rows of the table have copies.
+    /// Indexes files that are about to replace others, and unpacks their pages if most of those of the table are cached.
     pub fn expect(self, version: &Version, files: &[FutureFile], is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
         let targets = targets_in_use(self.store, &self.table(&version.metadata), &version.metadata);
         let Some(first) = targets.first() else { return Ok(()) };
@@ -171,8 +164,8 @@ impl Owner<'_> {
                     target.index_files(&state.io, &Vec::from_iter(&complete), is_canceled)?;
                 }
             }
-            if 2 * first.copied_rows(&state) > state.rows {
-                complete.iter().try_for_each(|file| first.copy(&state.io, file, 0..file.data.rows, is_canceled))?;
+            if 2 * first.cached_rows(&state) > state.rows {
+                first.unpack(&state.io, Vec::from_iter(&complete), is_canceled)?;
             }
             Ok(())
         };
@@ -183,11 +176,9 @@ impl Owner<'_> {
 fn follow(store: &Arc<Store>, table: &Arc<Table>) -> Result<()> {
     let Some(version) = lock(&table.committed).take() else { return Ok(()) };
     let targets = targets_in_use(store, table, &version.metadata);
-    let Some(first) = targets.first() else { return Ok(()) };
-    let (state, sequence) = (table.state(&version, &|| false)?, version.metadata.last_sequence_number());
-    let new: Vec<_> = state.files.recent().iter().filter(|file| file.data.sequence_number == sequence).collect();
-    if rows_of(&new) <= SMALL_ROWS && !lock(&table.copies).is_empty() {
-        new.iter().for_each(|file| _ = first.copy_later(&state, file, 0..file.data.rows));
+    if targets.is_empty() {
+        return Ok(());
     }
+    let state = table.state(&version, &|| false)?;
     targets.iter().try_for_each(|target| target.start_build(&state, &|| !target.index.is_wanted()))
 }

@@ -1,10 +1,10 @@
-//! Compares runs with their data files, and verifies the checksums of filters and row copies.
+//! Compares runs with their data files, and verifies the checksums of filters.
 
 use coldfront_core::frame::Failure;
 use coldfront_core::index::{Definition, filter};
 use twox_hash::XxHash64;
 
-use super::base::{self, Result, lock};
+use super::base::{self, Result};
 use super::files::block::Place;
 use super::files::cursor::{Cursor, START};
 use super::files::packs;
@@ -15,7 +15,7 @@ use super::target::{Owner, Target};
 use crate::request::IsCanceled;
 
 impl Owner<'_> {
-    /// Removes the runs and copies that are damaged, and returns their number.
+    /// Removes the runs that are damaged, and returns their number.
     pub fn verify(self, version: &Version, index: &Definition, is_canceled: IsCanceled<'_>) -> Result<u64, Failure> {
         let Ok(target) = Target::new(self.store, self.table(&version.metadata), &version.metadata, index) else {
             return Ok(0);
@@ -24,11 +24,7 @@ impl Owner<'_> {
         for run in target.index.runs() {
             compare(&target, &state, &run, is_canceled).or_else(|error| error.tolerate(&version.objects))?;
         }
-        let copies: Vec<_> = lock(&target.table.copies).values().cloned().collect();
-        for copy in copies {
-            digests(&copy.run, is_canceled).map(drop).or_else(|error| error.tolerate(&version.objects))?;
-        }
-        Ok(target.table.remove_damaged(&target.index))
+        Ok(target.index.remove_damaged())
     }
 }
 

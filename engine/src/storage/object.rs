@@ -227,14 +227,14 @@ impl Object {
 
     fn count_hit(&self, index: u64, tier: &'static str) {
         if self.counted.lock().unwrap_or_else(PoisonError::into_inner).insert(index) {
-            self.count_part_hit(tier);
+            self.count_part_hits(tier, 1);
         }
     }
 
-    /// Counts a hit on a block, or on a page that is cached apart from its block.
-    pub fn count_part_hit(&self, tier: &'static str) {
-        self.io.counters.cache_hits.fetch_add(1, Relaxed);
-        counter!(names::CACHE_HITS, "tier" => tier).increment(1);
+    /// Counts hits on blocks, or on pages that are cached apart from their blocks.
+    pub fn count_part_hits(&self, tier: &'static str, hits: u64) {
+        self.io.counters.cache_hits.fetch_add(hits, Relaxed);
+        counter!(names::CACHE_HITS, "tier" => tier).increment(hits);
     }
 
     /// Returns the location of the file, once it is known to be within the warehouse.

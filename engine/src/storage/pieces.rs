@@ -188,7 +188,7 @@ impl Object {
     }
 
     async fn part_on_disk(&self, key: Option<Key>) -> Option<Bytes> {
-        self.cache().disk.get(key?).await.inspect(|_| self.count_part_hit("disk"))
+        self.cache().disk.get(key?).await.inspect(|_| self.count_part_hits("disk", 1))
     }
 
     /// Requests a range unless it was cached. The disk cache keeps it if it has a key.

@@ -21,7 +21,7 @@ fn each_request_reads_its_own_state() {
     let (mut table, seek) = (Table::simple(), points(0..4));
     assert_eq!(table.check(&seek, "").snapshot, None);
     table.insert(&rows(0, 9));
-    table.cover(Build::WaitAndCopy);
+    table.cover(Build::Prewarm);
     let (first, old) = (table.check(&seek, "WHERE k < 4"), table.target.clone());
     table.target.is_in_write = true;
     for key in [1, 2] {
@@ -52,12 +52,10 @@ fn large_files_and_commits_are_indexed_in_the_background() {
     clear(&mut table);
     assert_eq!((table.disk_bytes(), table.seek(&points([5])).unwrap().0.uncovered_files), (0, 1));
     table.wait_until(|coverage| coverage.uncovered.is_empty());
-    (0..5).for_each(|_| _ = table.check(&points([5]), "WHERE k = 5"));
-    table.wait_until(|coverage| coverage.copied_rows == coverage.rows);
     table.insert(&rows(0, 9));
-    table.wait_until(|coverage| coverage.uncovered.is_empty() && coverage.copied_rows == coverage.rows);
+    table.wait_until(|coverage| coverage.uncovered.is_empty());
     table.restart();
-    assert_eq!(table.check(&points([5]), "WHERE k = 5").rows_from_pages, 0);
+    assert_eq!([0; 2].map(|_| table.check(&points([5]), "WHERE k = 5").rows_from_pages), [2, 0]);
     assert_eq!(table.ask::<u64>(|target| Request::Verify { target }), 0);
     clear(&mut table);
     table.check(&points([-1, 100_001]), "WHERE false");
@@ -67,7 +65,7 @@ fn large_files_and_commits_are_indexed_in_the_background() {
 fn a_file_can_be_indexed_before_the_table_has_it() {
     let mut table = Table::simple();
     table.insert(&rows(0, 9));
-    table.cover(Build::WaitAndCopy);
+    table.cover(Build::Prewarm);
     let stage = Stage { table: table.target.table.clone(), rows: table.input(&rows(0, 5)), origin: Default::default() };
     table.send_context();
     table.client.call(Kind::Stage, &stage).unwrap();
@@ -76,7 +74,7 @@ fn a_file_can_be_indexed_before_the_table_has_it() {
     table.ask::<()>(|target| Request::Expect { target, files: vec![FutureFile { path, bytes, rows: 5 }] });
     table.check(&points([1]), "WHERE k = 1");
     table.target.staged.push(stage.rows.input);
-    assert!(matches!(table.cover(Build::No), Coverage { copied_rows: 14, uncovered, .. } if uncovered.is_empty()));
+    assert!(matches!(table.cover(Build::No), Coverage { cached_rows: 14, uncovered, .. } if uncovered.is_empty()));
     assert_eq!(table.seek(&points([1])).unwrap().1.len(), 2);
     table.write(Action::Drop);
     assert_eq!(table.disk_bytes(), 0);
@@ -107,11 +105,11 @@ fn the_disk_limit_keeps_the_newest_files_of_the_last_index() {
     (0..4).for_each(|file| table.insert(&rows(file * 10_000, (file + 1) * 10_000)));
     let small = table.target.index.clone();
     table.target.size_mb = Some(1);
-    let coverage = table.cover(Build::WaitAndCopy);
-    assert!(coverage.uncovered.is_empty() && (1..40_000).contains(&coverage.copied_rows));
+    let coverage = table.cover(Build::Prewarm);
+    assert!(coverage.uncovered.is_empty() && coverage.cached_rows == 40_000);
     table.target.index.included = table.columns[1..].to_vec();
     let coverage = table.cover(Build::Wait);
-    assert!(coverage.copied_rows == 0 && coverage.obstacle.unwrap().contains("index_size_mb"));
+    assert!(coverage.obstacle.unwrap().contains("index_size_mb"));
     table.check(&points([39_999]), "WHERE k = 39999");
     assert_eq!(table.seek(&points([0])).unwrap().0.uncovered_files, 1);
     assert!(!table.cover(Build::Start).is_building);

@@ -1,4 +1,4 @@
-//! Pages, row copies and entries have the values that a scan returns.
+//! Pages, cached pages and entries have the values that a scan returns.
 
 use coldfront_core::index::key::{Order, Value};
 use coldfront_core::index::requests::Build;
@@ -57,7 +57,7 @@ fn set(table: &mut Table, property: &str, value: &str) {
 }
 
 #[test]
-fn pages_and_copies_agree_with_the_scan() {
+fn pages_and_cached_pages_agree_with_the_scan() {
     let (mut table, select) = all_types();
     // A page has at most about 20,000 rows.
     for (codec, rows) in [("snappy", 42_000), ("zstd", 2000), ("gzip", 300), ("lz4", 300), ("none", 300)] {
@@ -68,8 +68,9 @@ fn pages_and_copies_agree_with_the_scan() {
     let (keys, list) = ([41_999, 0, 1, 2, 3, 4, 299], |keys: &[i64]| format!("WHERE k IN {keys:?}"));
     assert_eq!(table.check(&points(keys), &list(&keys)).rows_from_pages, 31);
     let keys = Vec::from_iter((19_990..20_500).chain(7..12));
+    table.restart();
     assert_eq!(table.check(&points(keys.clone()), &list(&keys)).rows_from_pages, 535);
-    assert_eq!(table.cover(Build::WaitAndCopy).copied_rows, 44_900);
+    assert_eq!(table.cover(Build::Prewarm).cached_rows, 44_900);
     assert_eq!(table.check(&points(keys.clone()), &list(&keys)).rows_from_pages, 0);
 }
 
@@ -111,7 +112,7 @@ fn runs_and_values_follow_changes_of_the_schema() {
     let columns = [("k", Int4), ("f", Float4), ("v", Text)];
     let mut table = Table::create(columns.map(|(name, ty)| (column(name, ty), json!(ty.iceberg_type()))).into());
     table.insert("SELECT n::int AS k, (n / 3)::float AS f, 'old' AS v FROM range(9) AS r (n)");
-    table.cover(Build::WaitAndCopy);
+    table.cover(Build::Prewarm);
     let new = |name: &str, kind| write::Column { name: name.into(), r#type: json!(kind) };
     table.write(Action::AlterSchema(vec![
         ColumnChange::Rename { from: "k".into(), to: "id".into() },

@@ -23,7 +23,7 @@ fn a_lookup_is_as_fresh_as_a_scan() {
         let columns = vec![column("n", ColumnType::Int8), column("s", ColumnType::Text)];
         let mut table = Table::open(client_at(&engine, lake()), engine, TableRef::new("t", name), columns);
         let snapshot = table.check(&points(0..3), "WHERE n < 3").snapshot;
-        assert_eq!(table.cover(Build::WaitAndCopy).copied_rows, 100);
+        assert_eq!(table.cover(Build::Prewarm).cached_rows, 100);
         table.check(&points(0..3), "WHERE n < 3");
         run(format!("DELETE FROM ice.t.{name} WHERE n = 1"));
         assert_eq!(table.check(&points(0..3), "WHERE n < 3").rows.len(), stale_rows);

@@ -92,8 +92,9 @@ COMMENT ON COLUMN coldfront.index_status.state IS
     '"ready", "building", "partial", "not built", or "unsupported" if the index cannot cover cold rows. It is '
     '"unknown" if the table is locked, or if the engine or the lake fails or does not respond within 5 seconds';
 COMMENT ON COLUMN coldfront.index_status.percent_covered IS 'The share of the rows in data files that are in the index';
-COMMENT ON COLUMN coldfront.index_status.percent_copied IS 'The share of the rows in data files that have local copies';
-COMMENT ON COLUMN coldfront.index_status.bytes IS 'The size of the cold part, without the row copies';
+COMMENT ON COLUMN coldfront.index_status.percent_copied IS
+    'An estimate of the share of the rows in data files whose pages are unpacked in the cache';
+COMMENT ON COLUMN coldfront.index_status.bytes IS 'The size of the cold part';
 COMMENT ON COLUMN coldfront.index_status.last_used IS 'When the cold part was last used or built';
 COMMENT ON COLUMN coldfront.index_status.reason IS 'Why rows are not covered, or why the state is unknown';
 COMMENT ON COLUMN coldfront.index_status.evictions IS

@@ -69,7 +69,7 @@ pub(super) fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.index_size_mb",
-        c"Sets the disk space for the indexes and the copies of cold rows.",
+        c"Sets the disk space for the indexes of cold rows.",
         c"-1 means a tenth of the file system, but at most half of its free space. 0 disables these indexes.",
         &SIZE_MB,
         -1,

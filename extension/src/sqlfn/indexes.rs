@@ -41,7 +41,7 @@ fn _would_cover(index: Oid) -> bool {
 
 #[pg_extern]
 fn _prewarm_index(index: Oid) -> JsonB {
-    JsonB(report(index, Build::WaitAndCopy).or_raise())
+    JsonB(report(index, Build::Prewarm).or_raise())
 }
 
 #[pg_extern]
@@ -97,7 +97,7 @@ fn report(index: Oid, build: Build) -> Result<Value> {
     Ok(json!({
         "state": state,
         "percent_covered": percent(covered),
-        "percent_copied": percent(least.copied_rows),
+        "percent_copied": percent(least.cached_rows),
         "bytes": sum(|it| it.bytes),
         "last_used": all.iter().filter_map(|it| it.last_used).max(),
         "reason": all.iter().find_map(|it| it.obstacle.as_ref()),

@@ -31,7 +31,7 @@ pub use lake::is_loading_dump;
 
 use crate::{
     catalog::{real_tables, table_changes},
-    delta::{heap_part, stand_ins},
+    delta::{base_snapshots, heap_part, stand_ins},
 };
 
 /// Forgets the state of a transaction. Cannot fail.
@@ -42,6 +42,8 @@ pub fn end_transaction() {
     serializable::reset();
     if real_tables::may_be_open() {
         indexes::keys::lake_state::transaction_changed();
+        indexes::read_ahead::end_transaction();
+        base_snapshots::forget_checks();
         access::old_rows::reset();
         access::overtaken::forget();
         stand_ins::end_transaction();
@@ -56,6 +58,7 @@ pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
     access::statement::forget_from(id);
     access::old_rows::abort_subtransaction(id);
+    base_snapshots::forget_checks();
     access::overtaken::forget();
     system_columns::xmin::forget();
     system_columns::current_of::forget();

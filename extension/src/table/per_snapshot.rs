@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use pgrx::pg_sys;
 
-use crate::pg::handles::Snapshot;
+use crate::pg::handles::{Snapshot, Visibility};
 
 /// Tells apart the snapshots of one transaction.
-type SnapshotKey = Option<[u32; 4]>;
+type SnapshotKey = Option<(Visibility, u32)>;
 
 /// The owner replaces the cache when a transaction ends or a subtransaction aborts.
 pub struct PerSnapshot<T>(HashMap<pg_sys::Oid, (SnapshotKey, T)>);
@@ -29,9 +29,5 @@ impl<T> PerSnapshot<T> {
 }
 
 fn active_key() -> SnapshotKey {
-    Snapshot::with_active(|active| {
-        let snapshot = active?;
-        let running = snapshot.read(|data| data.xcnt + data.subxcnt as u32);
-        Some([snapshot.xmin().into_inner(), snapshot.xmax().into_inner(), running, snapshot.command()])
-    })
+    Snapshot::with_active(|active| active.map(|snapshot| (snapshot.visibility(), snapshot.command())))
 }

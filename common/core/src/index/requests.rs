@@ -13,8 +13,7 @@ pub enum Request {
     /// the file then counts as covered only in states without that row. For an inverted index, the third column has all
     /// keys of the row, as [`super::seek::push_value`] writes them.
     Add { target: Target, files: Vec<String>, input: u64 },
-    /// Removes the other indexes of the target's table, and with the last one its row copies. The target's own
-    /// definition is ignored.
+    /// Removes the other indexes of the target's table. The target's own definition is ignored.
     Retain { target: Target, kept: Vec<Definition> },
     /// Compares the runs with their data files, removes those that differ, and returns their number. Only the checksums
     /// of computed runs can be verified.
@@ -42,15 +41,16 @@ pub enum Build {
     /// It indexes small files at once, and large ones in the background.
     Start,
     Wait,
-    /// It also copies the rows, as far as they fit.
-    WaitAndCopy,
+    /// It also unpacks the pages of the newest files, as far as they fit in the cache.
+    Prewarm,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
     /// The rows of the state's data files, including deleted ones.
     pub rows: u64,
-    pub copied_rows: u64,
+    /// An estimate of those whose unpacked pages are in the cache.
+    pub cached_rows: u64,
     pub cache: Option<super::seek::CacheReport>,
     /// The data files that no run serves, with their numbers of rows.
     pub uncovered: Vec<(String, u64)>,

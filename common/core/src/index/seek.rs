@@ -34,6 +34,8 @@ pub struct Seek {
     /// waits for it.
     pub scanned_us: u64,
     pub task: Task,
+    /// The reply also has the [keys](Reply::keys) of its rows.
+    pub lists_keys: bool,
 }
 
 /// What the reply says about the rows of the ranges.
@@ -74,9 +76,11 @@ pub struct Reply {
     pub files: Vec<String>,
     /// The index in `files` and the position of each row that no delete file removes.
     pub rows: Vec<(u32, u64)>,
-    /// How many of the rows were decoded from Parquet pages.
+    /// The key of each row, if the request asks for them.
+    pub keys: Vec<Vec<u8>>,
+    /// How many of the rows needed Parquet pages that the cache did not have unpacked.
     pub rows_from_pages: u32,
-    /// Set if any were.
+    /// Set if any rows came from pages.
     pub cache: Option<CacheReport>,
     /// The index keeps only the beginnings of most keys, so their rows are read even if no other column is requested.
     pub is_abridged: bool,
@@ -89,8 +93,8 @@ pub struct Reply {
 /// What the planner should expect of the next lookups in the table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheReport {
-    /// The share of the rows that have copies, or will get them if they are read.
-    pub copied_percent: u8,
+    /// The share of the rows whose unpacked pages fit in the cache.
+    pub fitting_percent: u8,
     /// The latency of the store, or zero if all pages were cached.
     pub latency_us: u32,
 }

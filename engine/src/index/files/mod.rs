@@ -1,8 +1,7 @@
-//! The format of runs and row copies. A run consists of segments, each of which is a file with a B-tree of blocks.
+//! The format of runs. A run consists of segments, each of which is a file with a B-tree of blocks.
 
 mod bits;
 pub mod block;
-pub mod copy_reader;
 pub mod cursor;
 pub mod disk;
 pub mod packs;

@@ -16,10 +16,8 @@ use super::segment::{KeyHashes, Outline, Segment, SegmentWriter};
 use crate::index::base::{self, Error, Id, Result};
 use crate::request::IsCanceled;
 
-/// The extensions of the last segment of a run, of that of a row copy, of a [bare filter](Run::of_filter), and of any other
-/// segment.
+/// The extensions of the last segment of a run, of a [bare filter](Run::of_filter), and of any other segment.
 pub const RUN: &str = "run";
-pub const COPY: &str = "rows";
 pub const FILTER: &str = "keys";
 pub const PART: &str = "part";
 /// Long loops check for cancellation after this many rows.

@@ -34,6 +34,10 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// For estimates, the usual size of a page that is not small, and the most that a page takes in an offset index.
 const PAGE_BYTES: u64 = 256 << 10;
 const LOCATION_BYTES: u64 = 20;
+/// The memory that a row of a [window](super::windows) takes in addition to its value.
+const WINDOW_ROW_BYTES: u64 = 16;
+/// A thread that cannot be canceled reads at most this much at a time.
+const IMMEDIATE_BYTES_MAX: u64 = 256 << 10;
 
 pub(super) type Locations = Arc<Vec<PageLocation>>;
 
@@ -57,6 +61,23 @@ pub struct OpenFile<'a> {
     pub large_page_bytes: AtomicU64,
     pub footer: Arc<Footer>,
     structure: Arc<Structure>,
+    /// The caller can wait for the store and for long reads.
+    may_wait: bool,
+}
+
+/// What it takes to fetch rows of one row group.
+pub struct FetchCost {
+    /// The decoded size of a row.
+    pub row_bytes: u64,
+    /// For each field, the bytes that are read for all rows and for one.
+    fields: Vec<(u64, u64)>,
+}
+
+impl FetchCost {
+    /// Estimates how many more bytes are read if a row is added to some others.
+    pub fn of_next_row(&self, others: u64) -> u64 {
+        self.fields.iter().map(|(all, one)| all.saturating_sub(others * one).min(*one)).sum()
+    }
 }
 
 /// Receives the columns of a batch, and the positions of its rows.
@@ -101,7 +122,27 @@ impl<'a> OpenFile<'a> {
         let footer = object.footer_alone(file.size).await?;
         let load = Structure::load(file, &object, &footer);
         let structure = io.objects.cache.get_or_parse(object.structure_key(), load).await?;
-        Ok(Self { io, file, object, large_page_bytes: 0.into(), footer, structure })
+        Ok(Self { io, file, object, large_page_bytes: 0.into(), footer, structure, may_wait: true })
+    }
+
+    /// Opens a file whose footer is cached, for a caller that cannot wait. Any slow read then fails with [`Error::Slow`].
+    pub fn cached(io: &'a TableIo, file: &'a DataFile) -> Option<Self> {
+        let (object, cache) = (io.object(file.url.clone()), &io.objects.cache);
+        let (footer, structure) = (cache.parsed(object.key)?, cache.parsed(object.structure_key())?);
+        Some(Self { io, file, object, large_page_bytes: 0.into(), footer, structure, may_wait: false })
+    }
+
+    pub(super) async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
+        let bytes: u64 = ranges.iter().map(|range| range.end - range.start).sum();
+        if !(self.may_wait || (self.object.is_local() && bytes <= IMMEDIATE_BYTES_MAX)) {
+            return Err(Error::Slow);
+        }
+        Ok(self.object.read_ranges(ranges, &self.footer).await?)
+    }
+
+    /// Loads blocks into the cache, unless the file is local.
+    pub async fn prefetch(&self, blocks: Range<u64>) -> Result<()> {
+        if self.object.is_local() { Ok(()) } else { Ok(self.object.prefetch(blocks).await?) }
     }
 
     pub fn group_of(&self, position: u64) -> usize {
@@ -138,24 +179,26 @@ impl<'a> OpenFile<'a> {
         self.only_leaf(field).is_some_and(|leaf| self.offset_index(group, leaf).is_some() || is_walked(leaf))
     }
 
-    /// Returns the pages of each field that has one leaf, if they are known. The offset indexes of a large file take
-    /// megabytes, so only those of these chunks are read.
+    /// Returns the pages of a field that has one leaf, if they are in memory.
+    pub(super) fn known_locations(&self, group: usize, field: &Field) -> Option<Locations> {
+        let leaf = self.only_leaf(field)?;
+        match self.offset_index(group, leaf) {
+            Some(range) => self.io.objects.cache.parsed(self.page_key(range.start)),
+            None => self.structure.walked[group][leaf].get().cloned(),
+        }
+    }
+
+    /// Like [`Self::known_locations`], but also reads the offset indexes. Those of a large file take megabytes, so only
+    /// those of these chunks are read.
     pub(super) async fn locations(&self, group: usize, fields: &[Field]) -> Result<Vec<Option<Locations>>> {
         let (cache, stored) = (&self.io.objects.cache, self.metadata().row_group(group));
-        let (mut all, mut missing, mut ranges) = (Vec::with_capacity(fields.len()), Vec::new(), Vec::new());
-        for leaf in fields.iter().map(|field| self.only_leaf(field)) {
-            let known = leaf.and_then(|leaf| match self.offset_index(group, leaf) {
-                None => self.structure.walked[group][leaf].get().cloned(),
-                Some(range) => cache.parsed(self.page_key(range.start)).or_else(|| {
-                    missing.push((all.len(), leaf));
-                    ranges.push(range);
-                    None
-                }),
-            });
-            all.push(known);
-        }
-        let indexes =
-            if ranges.is_empty() { Vec::new() } else { self.object.read_ranges(&ranges, &self.footer).await? };
+        let mut all = Vec::from_iter(fields.iter().map(|field| self.known_locations(group, field)));
+        let unread = (0..fields.len()).filter(|at| all[*at].is_none()).filter_map(|at| {
+            let leaf = self.only_leaf(&fields[at])?;
+            Some(((at, leaf), self.offset_index(group, leaf)?))
+        });
+        let (missing, ranges): (Vec<_>, Vec<_>) = unread.unzip();
+        let indexes = if ranges.is_empty() { Vec::new() } else { self.read_ranges(&ranges).await? };
         for (((at, leaf), range), index) in missing.into_iter().zip(ranges).zip(indexes) {
             let pages = direct::page_locations(stored.column(leaf), stored.num_rows(), &index);
             let pages = pages.map_err(|cause| declined(self.file, cause))?;
@@ -185,8 +228,21 @@ impl<'a> OpenFile<'a> {
         1 + sizes.fold(0, i64::saturating_add).unsigned_abs() / group.num_rows().unsigned_abs().max(1)
     }
 
-    /// Estimates how many bytes are read to fetch some rows.
-    pub fn fetch_bytes(&self, group: usize, fields: &[Field], rows: usize) -> u64 {
+    /// Estimates how much of the cache the unpacked pages of a row group take, with the blocks of a remote file.
+    pub fn memory_bytes(&self, group: usize, fields: &[Field]) -> u64 {
+        let (stored, metadata) = (&self.footer.row_groups[group], self.metadata().row_group(group));
+        let of_field = |field: &Field| match self.direct_column(group, field) {
+            Some(_) => metadata.column(self.leaves(field).start).uncompressed_size().unsigned_abs(),
+            None => {
+                (self.row_bytes(group, std::slice::from_ref(field)) + WINDOW_ROW_BYTES)
+                    * (stored.rows.end - stored.rows.start)
+            }
+        };
+        let blocks = if self.object.is_local() { 0 } else { stored.bytes.end - stored.bytes.start };
+        fields.iter().map(of_field).fold(blocks, u64::saturating_add)
+    }
+
+    pub fn fetch_cost(&self, group: usize, fields: &[Field]) -> FetchCost {
         let of_field = |field: &Field| {
             let chunks = self.footer.row_groups[group].chunks[self.leaves(field)].iter();
             let all: u64 = chunks.map(|chunk| chunk.bytes.end - chunk.bytes.start).sum();
@@ -195,9 +251,9 @@ impl<'a> OpenFile<'a> {
                 Some(index) => all / (1 + (index.end - index.start) / LOCATION_BYTES) + 2 * PIECE_BYTES,
                 None => PAGE_BYTES,
             };
-            if rows == 0 || self.knows_pages(group, field) { all.min(rows as u64 * page_bytes) } else { all }
+            (all, if self.knows_pages(group, field) { page_bytes } else { all })
         };
-        fields.iter().map(of_field).sum()
+        FetchCost { row_bytes: self.row_bytes(group, fields), fields: fields.iter().map(of_field).collect() }
     }
 
     async fn whole_chunks(&self, group: usize, field: &Field) -> Result<Pages<'_>> {

@@ -65,7 +65,6 @@ pub struct Files {
     /// The positions of the files of the base that this state lacks.
     removed: HashSet<usize>,
     added: Vec<LiveFile>,
-    is_derived: bool,
     pub has_duplicates: bool,
 }
 
@@ -90,7 +89,7 @@ impl Files {
             manifests,
             bounds: Mutex::default(),
         };
-        Ok(Self { base: Arc::new(base), removed: HashSet::new(), added: Vec::new(), is_derived: false, has_duplicates })
+        Ok(Self { base: Arc::new(base), removed: HashSet::new(), added: Vec::new(), has_duplicates })
     }
 
     /// Returns `None` if the snapshot needs a base of its own.
@@ -116,7 +115,7 @@ impl Files {
                 return Ok(None);
             }
         }
-        Ok(Some(Self { base: base.clone(), removed, added, is_derived: true, has_duplicates: false }))
+        Ok(Some(Self { base: base.clone(), removed, added, has_duplicates: false }))
     }
 
     pub fn len(&self) -> usize {
@@ -146,11 +145,6 @@ impl Files {
     /// Returns the files that the base lacks.
     pub fn added(&self) -> &[LiveFile] {
         &self.added
-    }
-
-    /// Returns at least the files that the previous state lacked.
-    pub fn recent(&self) -> &[LiveFile] {
-        if self.is_derived { &self.added } else { &self.base.files }
     }
 
     fn total(&self, of_base: u64, of_file: impl Fn(&DataFile) -> u64) -> u64 {

@@ -8,3 +8,4 @@ pub mod rows;
 pub mod schema;
 pub mod state;
 pub mod values;
+mod windows;

@@ -1,14 +1,14 @@
 //! Fetches single rows of a data file from their pages.
 //!
 //! The flat columns of our own files go through the [direct reader](direct), and their unpacked pages and dictionaries are
-//! cached. All other columns are decoded by Arrow.
+//! cached. All other columns are decoded by Arrow, and cached in [windows](super::windows).
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use coldfront_core::index::seek::push_value;
+use coldfront_core::index::seek::{Values, push_value};
 use coldfront_lake::parquet::direct::{self, Column, Page};
 use coldfront_lake::parquet::pages::Pages;
 use metrics::counter;
@@ -18,6 +18,8 @@ use parquet::file::page_index::offset_index::PageLocation;
 use super::data_file::{Locations, OpenFile, declined};
 use super::plain::Conversion;
 use super::schema::Field;
+use super::values::Cells;
+use super::windows::{Grid, Windows};
 use crate::index::base::Result;
 use crate::metrics as names;
 
@@ -49,10 +51,36 @@ enum Plan {
         dictionary_bytes: Range<u64>,
         dictionary: Option<Source>,
     },
+    Arrow(Windows, Stored),
+    /// The file lacks the column.
+    Constant,
+}
+
+/// What Arrow needs for the windows that are not cached.
+enum Stored {
+    Nothing,
     /// The positions in [`Wanted`] of the dictionary and the pages of one leaf, and those of the rows within the pages.
-    SomePages { read: Range<usize>, rows: Vec<usize> },
+    SomePages {
+        read: Range<usize>,
+        rows: Vec<usize>,
+    },
     /// The position of each leaf's chunk.
-    WholeChunks { read: Range<usize> },
+    WholeChunks {
+        read: Range<usize>,
+    },
+}
+
+/// The values of some rows of one row group.
+pub struct Decoded {
+    columns: Vec<Vec<u8>>,
+    /// For each row, whether the cache had all its pages.
+    pub were_cached: Vec<bool>,
+}
+
+impl Decoded {
+    pub fn columns(&self) -> Vec<Values<'_>> {
+        self.columns.iter().map(|column| Values(column)).collect()
+    }
 }
 
 /// The pages that have some rows of one row group.
@@ -65,10 +93,15 @@ pub struct ReadPages<'a> {
     rows: Vec<usize>,
     wanted: Wanted,
     read: Vec<Bytes>,
+    cache_hits: u64,
 }
 
 fn bytes_of(page: &PageLocation) -> Range<u64> {
     page.offset as u64..page.offset as u64 + page.compressed_page_size as u64
+}
+
+fn page_of(pages: &[PageLocation], row: usize) -> usize {
+    pages.partition_point(|page| page.first_row_index as usize <= row) - 1
 }
 
 /// Returns each page that has some of these ascending rows, with all its rows and the number of the wanted ones.
@@ -78,8 +111,7 @@ fn pages_with<'a>(
     mut rows: &'a [usize],
 ) -> impl Iterator<Item = (&'a PageLocation, Range<u64>, usize)> {
     std::iter::from_fn(move || {
-        let first = *rows.first()?;
-        let next = pages.partition_point(|page| page.first_row_index as usize <= first);
+        let next = page_of(pages, *rows.first()?) + 1;
         let (page, end) = (&pages[next - 1], pages.get(next).map_or(group_rows, |page| page.first_row_index as u64));
         let count = rows.partition_point(|row| (*row as u64) < end).max(1);
         rows = &rows[count..];
@@ -88,12 +120,8 @@ fn pages_with<'a>(
 }
 
 impl OpenFile<'_> {
-    /// Returns the rows at some ascending positions within one row group.
-    pub async fn fetch(&self, group: usize, fields: &[Field], positions: &[u64]) -> Result<Vec<Vec<u8>>> {
-        self.read_pages(group, fields, positions).await?.decode()
-    }
-
-    /// The first half of [`Self::fetch`], for a caller that decodes on several threads. All pages are requested at once.
+    /// Requests the pages of the rows at some ascending positions within one row group, all at once. Any thread can then
+    /// decode them.
     pub async fn read_pages<'s>(
         &'s self,
         group: usize,
@@ -102,7 +130,8 @@ impl OpenFile<'_> {
     ) -> Result<ReadPages<'s>> {
         let first = self.footer.row_groups[group].rows.start;
         let rows = positions.iter().map(|position| (position - first) as usize).collect();
-        let mut pages = ReadPages { file: self, group, fields, plans: vec![], rows, wanted: vec![], read: vec![] };
+        let (plans, wanted, read) = (Vec::with_capacity(fields.len()), Vec::new(), Vec::new());
+        let mut pages = ReadPages { file: self, group, fields, plans, rows, wanted, read, cache_hits: 0 };
         for (field, locations) in fields.iter().zip(self.locations(group, fields).await?) {
             let plan = pages.plan(field, locations);
             pages.plans.push(plan);
@@ -110,12 +139,23 @@ impl OpenFile<'_> {
         pages.read_wanted().await?;
         pages.want_dictionaries();
         pages.read_wanted().await?;
+        self.object.count_part_hits("memory", pages.cache_hits);
         Ok(pages)
     }
 
-    fn source(&self, range: Range<u64>, wanted: &mut Wanted) -> Source {
+    /// Whether the cache has the pages of a row, which is counted from the start of its group. That does not count as a use.
+    pub fn has_cached(&self, group: usize, fields: &[Field], row: usize) -> bool {
+        let key_of = |field: &Field| match self.direct_column(group, field).and(self.known_locations(group, field)) {
+            Some(pages) => self.page_key(pages[page_of(&pages, row)].offset as u64),
+            None => Grid::of(self, group, field).key_of(row),
+        };
+        let mut stored = fields.iter().filter(|field| !self.leaves(field).is_empty());
+        stored.all(|field| self.io.objects.cache.has_unpacked(key_of(field)))
+    }
+
+    fn source(&self, range: Range<u64>, wanted: &mut Wanted, cache_hits: &mut u64) -> Source {
         let cached = self.io.objects.cache.unpacked(self.page_key(range.start));
-        cached.inspect(|_| self.object.count_part_hit("memory")).map(Source::Cached).unwrap_or_else(|| {
+        cached.inspect(|_| *cache_hits += 1).map(Source::Cached).unwrap_or_else(|| {
             wanted.push(range);
             Source::Read(wanted.len() - 1)
         })
@@ -124,33 +164,47 @@ impl OpenFile<'_> {
 
 impl ReadPages<'_> {
     fn plan(&mut self, field: &Field, locations: Option<Locations>) -> Plan {
-        let (file, first) = (self.file, self.wanted.len());
-        let (stored, leaves) = (&file.footer.row_groups[self.group], file.leaves(field));
+        let (file, leaves) = (self.file, self.file.leaves(field));
+        if leaves.is_empty() {
+            return Plan::Constant;
+        }
+        let Some((locations, (column, conversion))) = locations.as_ref().zip(file.direct_column(self.group, field))
+        else {
+            let windows = Windows::find(file, Grid::of(file, self.group, field), &self.rows);
+            self.cache_hits += windows.cache_hits();
+            let stored = self.want_for_arrow(leaves, locations, &windows.missing_rows);
+            return Plan::Arrow(windows, stored);
+        };
+        let stored = &file.footer.row_groups[self.group];
+        let dictionary_bytes = stored.chunks[leaves.start].bytes.start..locations[0].offset as u64;
+        let mut source = |range| file.source(range, &mut self.wanted, &mut self.cache_hits);
+        let pages = pages_with(locations, stored.rows.end - stored.rows.start, &self.rows);
+        let parts = pages.map(|(page, rows, wanted)| Part { source: source(bytes_of(page)), rows, wanted }).collect();
+        // After a dictionary has overflowed, most pages do without it. Their headers then decide.
+        let encodings = file.metadata().row_group(self.group).column(leaves.start).page_encoding_stats_mask();
+        let is_needed = !dictionary_bytes.is_empty() && encodings.is_none_or(|it| it.is_only(Encoding::RLE_DICTIONARY));
+        let dictionary = is_needed.then(|| source(dictionary_bytes.clone()));
+        Plan::Direct { column, conversion, parts, dictionary_bytes, dictionary }
+    }
+
+    fn want_for_arrow(&mut self, leaves: Range<usize>, locations: Option<Locations>, wanted: &[usize]) -> Stored {
+        let (stored, first) = (&self.file.footer.row_groups[self.group], self.wanted.len());
+        if wanted.is_empty() {
+            return Stored::Nothing;
+        }
         let Some(locations) = locations else {
             self.wanted.extend(stored.chunks[leaves].iter().map(|chunk| chunk.bytes.clone()));
-            return Plan::WholeChunks { read: first..self.wanted.len() };
+            return Stored::WholeChunks { read: first..self.wanted.len() };
         };
         let dictionary_bytes = stored.chunks[leaves.start].bytes.start..locations[0].offset as u64;
-        let pages = pages_with(&locations, stored.rows.end - stored.rows.start, &self.rows);
-        if let Some((column, conversion)) = file.direct_column(self.group, field) {
-            let part =
-                |(page, rows, wanted)| Part { source: file.source(bytes_of(page), &mut self.wanted), rows, wanted };
-            let parts = pages.map(part).collect();
-            // After a dictionary has overflowed, most pages do without it. Their headers then decide.
-            let encodings = file.metadata().row_group(self.group).column(leaves.start).page_encoding_stats_mask();
-            let is_needed =
-                !dictionary_bytes.is_empty() && encodings.is_none_or(|it| it.is_only(Encoding::RLE_DICTIONARY));
-            let dictionary = is_needed.then(|| file.source(dictionary_bytes.clone(), &mut self.wanted));
-            return Plan::Direct { column, conversion, parts, dictionary_bytes, dictionary };
-        }
         self.wanted.extend(Some(dictionary_bytes).filter(|range| !range.is_empty()));
-        let (mut rows, mut before) = (Vec::with_capacity(self.rows.len()), 0);
-        for (page, all, count) in pages {
+        let (mut rows, mut before) = (Vec::with_capacity(wanted.len()), 0);
+        for (page, all, count) in pages_with(&locations, stored.rows.end - stored.rows.start, wanted) {
             self.wanted.push(bytes_of(page));
-            rows.extend(self.rows[rows.len()..][..count].iter().map(|row| before + row - all.start as usize));
+            rows.extend(wanted[rows.len()..][..count].iter().map(|row| before + row - all.start as usize));
             before += (all.end - all.start) as usize;
         }
-        Plan::SomePages { read: first..self.wanted.len(), rows }
+        Stored::SomePages { read: first..self.wanted.len(), rows }
     }
 
     fn want_dictionaries(&mut self) {
@@ -163,7 +217,7 @@ impl ReadPages<'_> {
                 && !dictionary_bytes.is_empty()
                 && parts.iter().any(needs_one)
             {
-                *dictionary = Some(self.file.source(dictionary_bytes.clone(), &mut self.wanted));
+                *dictionary = Some(self.file.source(dictionary_bytes.clone(), &mut self.wanted, &mut self.cache_hits));
             }
         }
     }
@@ -171,7 +225,7 @@ impl ReadPages<'_> {
     async fn read_wanted(&mut self) -> Result<()> {
         let missing = &self.wanted[self.read.len()..];
         if !missing.is_empty() {
-            self.read.extend(self.file.object.read_ranges(missing, &self.file.footer).await?);
+            self.read.extend(self.file.read_ranges(missing).await?);
         }
         Ok(())
     }
@@ -181,29 +235,35 @@ impl ReadPages<'_> {
         self.read.iter().map(Bytes::len).sum()
     }
 
-    pub fn decode(&self) -> Result<Vec<Vec<u8>>> {
-        let mut rows = vec![Vec::new(); self.rows.len()];
+    pub fn decode(&self) -> Result<Decoded> {
+        let (mut columns, mut were_cached) = (Vec::with_capacity(self.plans.len()), vec![true; self.rows.len()]);
         for (plan, field) in self.plans.iter().zip(self.fields) {
+            let (mut values, mut scratch) = (Vec::with_capacity(16 * self.rows.len()), Vec::new());
             match plan {
                 Plan::Direct { column, conversion, parts, dictionary, .. } => {
-                    self.decode_directly(column, *conversion, parts, dictionary.as_ref(), &mut rows)?
+                    self.decode_directly(column, *conversion, parts, dictionary.as_ref(), &mut values)?;
+                    let is_cached =
+                        |part: &Part| std::iter::repeat_n(matches!(part.source, Source::Cached(_)), part.wanted);
+                    were_cached.iter_mut().zip(parts.iter().flat_map(is_cached)).for_each(|(all, one)| *all &= one);
                 }
-                Plan::SomePages { read, rows: places } => {
-                    let bytes = match &self.read[read.clone()] {
-                        [only] => only.clone(),
-                        parts => parts.concat().into(),
+                Plan::Arrow(windows, stored) => {
+                    let (cells, places) = self.decode_with_arrow(field, stored, &windows.missing_rows)?;
+                    let mut places = places.into_iter();
+                    let push_missing = |window: &mut Vec<u8>| {
+                        let place = places.next().expect("each missing row was decoded");
+                        push_value(window, cells.get(place, &mut scratch));
                     };
-                    let leaves = vec![(self.file.leaves(field).start, bytes)];
-                    let pages = Pages { metadata: self.file.metadata(), group: self.group, leaves };
-                    self.decode_with_arrow(field, &pages, places, &mut rows)?
+                    let cached = windows.select(self.file, &self.rows, push_missing, &mut values);
+                    were_cached.iter_mut().zip(cached).for_each(|(all, one)| *all &= one);
                 }
-                Plan::WholeChunks { read } => {
-                    let pages = self.file.walk(self.group, field, self.read[read.clone()].to_vec())?;
-                    self.decode_with_arrow(field, &pages, &self.rows, &mut rows)?
+                Plan::Constant => {
+                    let cells = self.file.cells(&mut None, field, self.rows.len())?;
+                    (0..self.rows.len()).for_each(|row| push_value(&mut values, cells.get(row, &mut scratch)));
                 }
             }
+            columns.push(values);
         }
-        Ok(rows)
+        Ok(Decoded { columns, were_cached })
     }
 
     fn note_unpacked(&self, bytes: usize, is_large: bool) {
@@ -231,39 +291,50 @@ impl ReadPages<'_> {
         conversion: Conversion,
         parts: &[Part],
         dictionary: Option<&Source>,
-        rows: &mut [Vec<u8>],
+        values: &mut Vec<u8>,
     ) -> Result<()> {
         let dictionary = dictionary.map(|source| self.unpack(column, source, true)).transpose()?;
-        let (mut places, mut rows) = (self.rows.iter(), rows.iter_mut());
+        let mut places = self.rows.iter();
         for part in parts {
             let page = self.unpack(column, &part.source, false)?;
             if page.rows() as u64 != part.rows.end - part.rows.start {
                 return Err(declined(self.file.file, "a page does not match the offset index"));
             }
             let wanted = places.by_ref().take(part.wanted).map(|row| row - part.rows.start as usize);
-            page.select(dictionary.as_deref(), wanted, |value| conversion.push(rows.next()?, value))
+            page.select(dictionary.as_deref(), wanted, |value| conversion.push(values, value))
                 .map_err(|cause| declined(self.file.file, cause))?;
         }
         Ok(())
     }
 
-    fn decode_with_arrow(
+    /// Returns some cells, and the place of each of the rows among them.
+    fn decode_with_arrow<'f>(
         &self,
-        field: &Field,
-        pages: &Pages<'_>,
-        wanted: &[usize],
-        rows: &mut [Vec<u8>],
-    ) -> Result<()> {
-        let bytes = pages.leaves.iter().map(|(_, bytes)| bytes.len()).sum();
-        self.note_unpacked(bytes, bytes > LARGE_PAGE_BYTES * wanted.len());
-        let decode = |selected, count| self.file.cells(&mut self.file.decoder(pages, selected, count)?, field, count);
-        let (cells, places) = match decode(Some(wanted), wanted.len()) {
-            Ok(cells) => (cells, Vec::from_iter(0..wanted.len())),
-            // The Parquet library cannot skip values in the delta encoding of some writers.
-            Err(_) => (decode(None, wanted[wanted.len() - 1] + 1)?, wanted.to_vec()),
+        field: &'f Field,
+        stored: &Stored,
+        rows: &[usize],
+    ) -> Result<(Cells<'f>, Vec<usize>)> {
+        let (pages, wanted) = match stored {
+            Stored::Nothing => return Ok((Cells::Constant(None), Vec::new())),
+            Stored::SomePages { read, rows } => {
+                let bytes = match &self.read[read.clone()] {
+                    [only] => only.clone(),
+                    parts => parts.concat().into(),
+                };
+                let leaves = vec![(self.file.leaves(field).start, bytes)];
+                (Pages { metadata: self.file.metadata(), group: self.group, leaves }, &rows[..])
+            }
+            Stored::WholeChunks { read } => {
+                (self.file.walk(self.group, field, self.read[read.clone()].to_vec())?, rows)
+            }
         };
-        let mut scratch = Vec::new();
-        rows.iter_mut().zip(places).for_each(|(row, at)| push_value(row, cells.get(at, &mut scratch)));
-        Ok(())
+        let bytes = pages.leaves.iter().map(|(_, bytes)| bytes.len()).sum();
+        self.note_unpacked(bytes, bytes > LARGE_PAGE_BYTES * self.rows.len());
+        let decode = |selected, count| self.file.cells(&mut self.file.decoder(&pages, selected, count)?, field, count);
+        match decode(Some(wanted), wanted.len()) {
+            Ok(cells) => Ok((cells, Vec::from_iter(0..wanted.len()))),
+            // The Parquet library cannot skip values in the delta encoding of some writers.
+            Err(_) => Ok((decode(None, wanted[wanted.len() - 1] + 1)?, wanted.to_vec())),
+        }
     }
 }

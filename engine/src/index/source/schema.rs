@@ -6,8 +6,9 @@ use coldfront_lake::metadata::defaults;
 use coldfront_lake::metadata::{FullSchema, columns, conversions};
 use iceberg::spec::{NestedFieldRef, PrimitiveType, TableMetadata, Type};
 
+use crate::cache::Key;
 use crate::duckdb::table_scan::Scalar;
-use crate::index::base::{Error, Id, Result, id_of};
+use crate::index::base::{Error, Result};
 use crate::scan::{comparable_field, scalar};
 
 #[derive(Clone)]
@@ -19,6 +20,8 @@ pub struct Field {
     pub former_ids: Vec<i32>,
     /// The ID of the column's statistics, if those of all files can be compared with values of the current type.
     pub statistics_id: Option<i32>,
+    /// Identifies the [signature](Self::signature) in the keys of cached values.
+    pub key: Key,
 }
 
 impl Field {
@@ -62,9 +65,8 @@ fn is_supported(metadata: &TableMetadata, kind: &Type) -> bool {
     }
 }
 
-/// The columns of a row copy.
+/// The columns that a lookup can return.
 pub struct Schema {
-    pub id: Id,
     pub fields: Vec<Field>,
 }
 
@@ -72,14 +74,17 @@ impl Schema {
     pub fn of(metadata: &TableMetadata) -> Self {
         let schema = metadata.full_schema();
         let all = schema.as_struct().fields().iter().enumerate();
-        let describe = |(position, field): (usize, &NestedFieldRef)| Field {
-            iceberg: field.clone(),
-            default: defaults::of(metadata, field).as_ref().and_then(scalar),
-            former_ids: conversions::former_ids(metadata, field.id),
-            statistics_id: comparable_field(metadata, position).map(|(id, _)| id),
+        let describe = |(position, field): (usize, &NestedFieldRef)| {
+            let field = Field {
+                iceberg: field.clone(),
+                default: defaults::of(metadata, field).as_ref().and_then(scalar),
+                former_ids: conversions::former_ids(metadata, field.id),
+                statistics_id: comparable_field(metadata, position).map(|(id, _)| id),
+                key: Key::default(),
+            };
+            Field { key: field.key.child(field.signature()), ..field }
         };
-        let fields: Vec<_> = all.filter(|(_, field)| is_supported(metadata, &field.field_type)).map(describe).collect();
-        Self { id: id_of(fields.iter().map(Field::signature).collect::<Vec<_>>().join("\n")), fields }
+        Self { fields: all.filter(|(_, field)| is_supported(metadata, &field.field_type)).map(describe).collect() }
     }
 
     pub fn position(&self, Column { name, ty }: &Column) -> Result<usize> {

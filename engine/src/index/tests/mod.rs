@@ -78,14 +78,14 @@ fn damage_changes_no_answer() {
     let (mut world, mut random) = (World::new(), fastrand::Rng::with_seed(2));
     world.add((0..3100).map(|_| random.i64(..)));
     for round in 0..20 {
-        world.cover(Build::WaitAndCopy);
+        world.cover(Build::Prewarm);
         // Half of the damage is there at the start, and half comes later.
         world.restart();
         if round % 2 == 0 {
             world.target();
         }
         let mut files = world.local_files();
-        assert_eq!(files.len(), 4);
+        assert_eq!(files.len(), 2);
         random.shuffle(&mut files);
         let mut bytes = fs::read(&files[0]).unwrap();
         let at = random.usize(..bytes.len());
@@ -171,11 +171,9 @@ fn only_a_short_lookup_in_local_files_is_answered_at_once() {
     let state = lookup.state(&world.version, &|| false).unwrap().unwrap();
     let seek =
         |rows| Seek { ranges: vec![range(-1, rows)], rows_max: 9000, rows_per_range_max: 9000, ..Seek::default() };
-    for (build, expected) in
-        [(Build::No, [false; 3]), (Build::Wait, [true, false, false]), (Build::WaitAndCopy, [true, true, false])]
-    {
+    for (build, expected) in [(Build::No, [false; 4]), (Build::Wait, [true, true, false, false])] {
         world.cover(build);
-        assert_eq!([0, 1, 9000].map(|rows| lookup.seek_now(&state, &seek(rows)).is_some()), expected);
+        assert_eq!([0, 1, 100, 9000].map(|rows| lookup.seek_now(&state, &seek(rows)).is_some()), expected);
     }
 }
 
@@ -215,11 +213,11 @@ fn files_that_left_the_table_are_dropped_after_a_while() {
     let mut world = World::new();
     world.add(0..100);
     world.add(0..200);
-    world.cover(Build::WaitAndCopy);
+    world.cover(Build::Prewarm);
     world.version.staged.pop();
     world.cover(Build::No);
     let later_ms = now_ms() + 2 * MINUTE_MS;
-    for (now_ms, rows, files) in [(later_ms, 300, 3), (later_ms + merge::GRACE_MS, 100, 2)] {
+    for (now_ms, rows, files) in [(later_ms, 300, 1), (later_ms + merge::GRACE_MS, 100, 1)] {
         world.store.sweep(now_ms);
         world.settle();
         assert_eq!((world.target().index.runs()[0].rows(), world.local_files().len()), (rows, files));
@@ -231,6 +229,18 @@ fn files_that_left_the_table_are_dropped_after_a_while() {
     assert_eq!(open.metadata().unwrap().len(), 0, "a descriptor keeps no space");
     world.store.sweep(later_ms);
     assert_eq!((world.local_files().len(), world.store.disk.used(), table.strong_count()), (0, 0, 0));
+}
+
+#[test]
+fn the_row_copies_of_earlier_releases_are_removed() {
+    let mut world = World::new();
+    world.add(0..100);
+    world.cover(Build::Wait);
+    let runs = world.local_files();
+    fs::copy(&runs[0], runs[0].with_extension("rows")).unwrap();
+    world.restart();
+    world.check_all();
+    assert_eq!(world.local_files(), runs);
 }
 
 #[test]

@@ -29,5 +29,5 @@ mod tuple;
 pub use descriptor::{Descriptor, Stored};
 pub use relation::{OpenRel, Rel};
 pub use slot::{OwnedSlot, Slot, SlotKind};
-pub use snapshot::{RegisteredSnapshot, Snapshot};
+pub use snapshot::{RegisteredSnapshot, Snapshot, Visibility};
 pub use tuple::{Field, Tuple, TupleHeader};

@@ -9,6 +9,10 @@ use pgrx::pg_sys::{self, SnapshotType, TransactionId};
 #[repr(transparent)]
 pub struct Snapshot<'a>(NonNull<pg_sys::SnapshotData>, PhantomData<&'a ()>);
 
+/// Within one transaction, MVCC snapshots with the same value see the same other transactions.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Visibility([u32; 3]);
+
 impl<'a> Snapshot<'a> {
     /// # Safety
     /// The snapshot stays valid during `'a`. If it is an MVCC snapshot, it is registered or active.
@@ -84,6 +88,13 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Returns the first command of this transaction whose changes the snapshot does not see.
+    pub fn visibility(self) -> Visibility {
+        // On a primary, a running transaction can add subtransactions while another one ends. A standby lists all
+        // transactions as subtransactions.
+        let running = self.read(|data| if data.takenDuringRecovery { data.subxcnt as u32 } else { data.xcnt });
+        Visibility([self.xmin().into_inner(), self.xmax().into_inner(), running])
+    }
+
     pub fn command(self) -> u32 {
         self.read(|snapshot| snapshot.curcid)
     }

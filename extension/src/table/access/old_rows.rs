@@ -121,8 +121,13 @@ pub unsafe fn key_of(
 }
 
 /// Records that a remembered row is the only cold row with each of its keys. After its deletion, a foreign key looks for
-/// another.
-pub fn remember_keys(table: Rel<'_>, id: u64, own_changes: u32) -> Result<()> {
+/// another. `visit` gets each unique index with the values of its key.
+pub fn remember_keys(
+    table: Rel<'_>,
+    id: u64,
+    own_changes: u32,
+    visit: impl Fn(pg_sys::Oid, &mut dyn Iterator<Item = Option<pg_sys::Datum>>),
+) -> Result<()> {
     let remember = || {
         let row = load(table, id)?;
         for oid in table.indexes() {
@@ -130,6 +135,7 @@ pub fn remember_keys(table: Rel<'_>, id: u64, own_changes: u32) -> Result<()> {
             let (index, form) = (opened.get(), opened.get().index_form());
             if form.is_unique && form.is_valid && !form.is_exclusion && !index.key_attributes().contains(&0) {
                 let values = index.key_columns().map(|column| (column.input_type, row.get().column(column.attribute)));
+                visit(oid, &mut values.clone().map(|(_, value)| value));
                 // SAFETY: a column has the representation of the input type of its operator class.
                 remember_key(unsafe { key_of(oid, values, own_changes) }, id);
             }

@@ -38,7 +38,13 @@ use crate::{
         statistics::{self, Counter},
         triggers, xact,
     },
-    table::{first_pass::capture, indexes::keys, lake::Lake, originals::heap, tid},
+    table::{
+        first_pass::capture,
+        indexes::{description::Indexes, keys, read_ahead},
+        lake::Lake,
+        originals::heap,
+        tid,
+    },
     txn::row_sender::ModifyKind,
 };
 
@@ -85,10 +91,18 @@ unsafe extern "C-unwind" fn collect_change(
     true
 }
 
-/// After the deletion of a row, a foreign key looks for another one with its key.
+/// After the deletion of a row, a foreign key looks for another one with its key, and for the rows that refer to it.
 fn prepare_delete_triggers(table: Rel<'_>, lake: &Lake, id: u64) {
     if triggers::of(table).is_some_and(|triggers| triggers.trig_delete_after_row) {
-        old_rows::remember_keys(table, id, lake.own_changes()).or_raise();
+        let indexes = Indexes::of(lake);
+        let announce = |oid, values: &mut dyn Iterator<Item = _>| {
+            let (index, mut key) = (indexes.as_ref().and_then(|all| all.find(oid, 0)), Vec::new());
+            // SAFETY: the values are those of the index's key columns.
+            if index.is_some_and(|index| unsafe { index.encode(&mut key, values) }) {
+                read_ahead::note_deleted(oid, &key);
+            }
+        };
+        old_rows::remember_keys(table, id, lake.own_changes(), announce).or_raise();
     }
 }
 

@@ -20,6 +20,7 @@ pub mod observations;
 mod origin;
 mod part;
 pub mod ranges;
+pub mod read_ahead;
 pub mod reader;
 pub mod search;
 pub mod state;

@@ -27,7 +27,7 @@ struct Slot {
     /// For an index of stored keys, whether it has abridged most of them.
     is_abridged: AtomicBool,
     /// For a table, its last [`CacheReport`], and when that arrived.
-    copied_percent: AtomicI64,
+    fitting_percent: AtomicI64,
     latency_us: AtomicI64,
     reported_at: AtomicI64,
 }
@@ -87,7 +87,7 @@ pub fn is_abridged(index: Oid) -> bool {
 /// One miss does not make the cache cold, nor one hit warm, so the latency is a moving average.
 pub fn note_cache(table: Oid, report: CacheReport) {
     let (earlier, slot) = (cache(table).unwrap_or_default(), claim(table));
-    slot.copied_percent.store(report.copied_percent.into(), Relaxed);
+    slot.fitting_percent.store(report.fitting_percent.into(), Relaxed);
     slot.latency_us.store((3 * i64::from(earlier.latency_us) + i64::from(report.latency_us)) / 4, Relaxed);
     slot.reported_at.store(xact::now(), Relaxed);
 }
@@ -96,7 +96,7 @@ pub fn cache(table: Oid) -> Option<CacheReport> {
     let slot = find(table)?;
     let is_recent = xact::now() < slot.reported_at.load(Relaxed) + UNCACHED_US;
     Some(CacheReport {
-        copied_percent: slot.copied_percent.load(Relaxed) as u8,
+        fitting_percent: slot.fitting_percent.load(Relaxed) as u8,
         latency_us: if is_recent { slot.latency_us.load(Relaxed) as u32 } else { 0 },
     })
 }

@@ -4,7 +4,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use arrow_array::ArrayRef;
 use coldfront_core::{
-    frame::{Frame, Scope, Source},
+    frame::{Scope, Source},
     index::seek::{self, Reply, Seek, Subject},
 };
 use pgrx::pg_sys::{self, Datum};
@@ -13,11 +13,12 @@ use super::{
     coverage,
     description::{ColdIndex, Indexes},
     observations,
+    read_ahead::{self, Answer},
     state::State,
 };
 use crate::{
     convert::{read, seek_rows},
-    delta::{ReadCheck, Tombstones},
+    delta::{ReadCheck, Tombstones, base_snapshots},
     engine::{indexes, row_set::RowSet, rowid, version::Version},
     error::{Error, OrRaise, Result},
     gucs,
@@ -53,13 +54,6 @@ pub struct Counts {
     pub rows_from_copies: u64,
     pub rows_from_pages: u64,
     pub uncovered_files: u64,
-}
-
-/// A reply, and where the values of its rows begin in its frame.
-struct Answer {
-    reply: Reply,
-    frame: Frame,
-    values_at: usize,
 }
 
 /// The rows of a reply. Some values are in the memory context in which it was received.
@@ -247,7 +241,7 @@ impl Reader {
     fn ask(
         &mut self,
         index: &ColdIndex,
-        subject: &[u8],
+        subject: &Rc<[u8]>,
         request: &mut Seek,
         may_compute: bool,
     ) -> Result<Option<Answer>> {
@@ -275,10 +269,20 @@ impl Reader {
         Ok(Some(answer))
     }
 
-    fn exchange(&mut self, subject: &[u8], request: &mut Seek) -> Result<Answer> {
-        let table = &self.lake.cold.table;
+    fn exchange(&mut self, subject: &Rc<[u8]>, request: &mut Seek) -> Result<Answer> {
+        let columns = self.attributes.len();
+        let answer = read_ahead::answer((subject, columns), request, |request| self.send(subject, request))?;
+        // A scan that takes the place of a declined request must agree with later requests.
+        if !std::mem::replace(&mut self.is_pinned, true) {
+            watermark::served(&self.lake.cold.table, self.state.version, Some(answer.reply.sequence));
+            self.state.pin(&self.lake, Version::of_snapshot(answer.reply.snapshot), self.snapshot)?;
+        }
+        Ok(answer)
+    }
+
+    fn send(&mut self, subject: &[u8], request: &mut Seek) -> Result<Answer> {
         let frame = indexes::seek(request, subject, self.state.own_changes.is_some())
-            .map_err(|error| snapshot::expired(table, self.state.version, &error).unwrap_or(error))?;
+            .map_err(|error| snapshot::expired(&self.lake.cold.table, self.state.version, &error).unwrap_or(error))?;
         let (reply, values): (Reply, _) = seek::decode(&frame.payload).map_err(|_| malformed())?;
         self.counts.seeks += 1;
         self.counts.rows_from_pages += u64::from(reply.rows_from_pages);
@@ -286,19 +290,14 @@ impl Reader {
         if let Some(report) = reply.cache {
             observations::note_cache(self.lake.table, report);
         }
-        // A scan that takes the place of a declined request must agree with later requests.
-        if !std::mem::replace(&mut self.is_pinned, true) {
-            watermark::served(table, self.state.version, Some(reply.sequence));
-            self.state.pin(&self.lake, Version::of_snapshot(reply.snapshot), self.snapshot)?;
-        }
-        Ok(Answer { reply, values_at: frame.payload.len() - values.len(), frame })
+        Ok(Answer { reply, values_at: frame.payload.len() - values.len(), payload: frame.payload })
     }
 
-    fn visible_rows(&mut self, Answer { reply, frame, values_at }: Answer) -> Result<(Rows, Vec<Found>)> {
+    fn visible_rows(&mut self, Answer { reply, payload, values_at }: Answer) -> Result<(Rows, Vec<Found>)> {
         if self.tombstones.is_none() && !reply.rows.is_empty() {
             self.tombstones = Some(self.open_delta(Version::of_snapshot(reply.snapshot))?);
         }
-        let rows = self.convert(&reply, &frame.payload[values_at..])?;
+        let rows = self.convert(&reply, &payload[values_at..])?;
         let mut numbers = 0..rows.ids.len();
         let visible = |part: seek::Part| Found {
             rows: numbers.by_ref().take(part.rows as usize).filter(|row| self.is_visible(&rows, *row)).collect(),
@@ -312,7 +311,12 @@ impl Reader {
         let Lake { foreign_table, delta, ref cold, .. } = *self.lake;
         let has_written = self.state.own_changes.is_some_and(|changes| changes > 0);
         let (version, scope) = if has_written { (Version::Head, Scope::Write) } else { (read, Scope::Read(0)) };
-        ReadCheck::new(&cold.table, foreign_table, delta, version, scope, self.is_for_write).run(self.snapshot)?;
+        let check =
+            || ReadCheck::new(&cold.table, foreign_table, delta, version, scope, self.is_for_write).run(self.snapshot);
+        match self.state.own_changes {
+            None => base_snapshots::check_once((delta, version, self.is_for_write), self.snapshot, check)?,
+            Some(_) => check()?,
+        }
         // SAFETY: the snapshot is registered until `close`, which also closes the tombstones.
         Ok(unsafe { Tombstones::open(delta, self.snapshot) })
     }

@@ -50,6 +50,10 @@ impl<'a> Input<'a> {
 #[inline]
 pub fn unpack(packed: &[u8], width: usize, index: usize) -> Option<u64> {
     let (rest, shift) = (packed.get(index * width / 8..)?, index * width % 8);
+    // Most numbers lie within 64 bits, which are quicker to shift.
+    if let Some(word) = rest.first_chunk().filter(|_| width <= 56) {
+        return Some((u64::from_le_bytes(*word) >> shift) & ((1 << width) - 1));
+    }
     let word = match rest.first_chunk() {
         Some(word) => *word,
         None if shift + width > 8 * rest.len() => return None,
@@ -123,6 +127,13 @@ impl<'a> Hybrid<'a> {
     }
 }
 
+/// The state of a [`Delta`] between two blocks.
+#[derive(Clone, Copy)]
+pub struct Mark {
+    value: i64,
+    unread_bytes: usize,
+}
+
 /// DELTA_BINARY_PACKED. The sums wrap around, so their low half is right for integers of 32 bits.
 pub struct Delta<'a> {
     input: Input<'a>,
@@ -138,6 +149,8 @@ pub struct Delta<'a> {
     packed: &'a [u8],
     width: usize,
     added: usize,
+    /// The result of [`Self::marks`] for the same bytes, or nothing.
+    pub marks: &'a [Mark],
 }
 
 impl<'a> Delta<'a> {
@@ -157,6 +170,7 @@ impl<'a> Delta<'a> {
             packed: &[],
             width: 0,
             added: miniblock_values,
+            marks: &[],
         })
     }
 
@@ -166,7 +180,29 @@ impl<'a> Delta<'a> {
             self.widths = Input(self.input.take(self.miniblocks)?);
         }
         self.width = self.widths.byte().filter(|width| *width <= 64)?.into();
-        (self.packed, self.added) = (self.input.take_up_to(self.miniblock_values / 8 * self.width)?, 0);
+        // The bytes after the miniblock let `unpack` read its last numbers as whole words too.
+        (self.packed, self.added) = (self.input.0, 0);
+        self.input.take_up_to(self.miniblock_values / 8 * self.width)?;
+        Some(())
+    }
+
+    fn block_values(&self) -> usize {
+        self.miniblocks * self.miniblock_values
+    }
+
+    /// Returns the state before each block. With these, a value costs only the deltas of its own block.
+    pub fn marks(mut self) -> Option<Vec<Mark>> {
+        let starts = (0..self.count).step_by(self.block_values());
+        starts.map(|start| Some(Mark { value: self.get(start)?, unread_bytes: self.input.0.len() })).collect()
+    }
+
+    fn skip_to_block_of(&mut self, position: usize) -> Option<()> {
+        let block = position / self.block_values();
+        if let Some(mark) = self.marks.get(block).filter(|_| block * self.block_values() > self.position) {
+            self.input.take(self.input.0.len().checked_sub(mark.unread_bytes)?)?;
+            (self.position, self.value) = (block * self.block_values(), mark.value);
+            (self.widths, self.added) = (Input(&[]), self.miniblock_values);
+        }
         Some(())
     }
 
@@ -174,6 +210,7 @@ impl<'a> Delta<'a> {
         if !(self.position..self.count).contains(&position) {
             return None;
         }
+        self.skip_to_block_of(position)?;
         while self.position < position {
             if self.added == self.miniblock_values {
                 self.next_miniblock()?;

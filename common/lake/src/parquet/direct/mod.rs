@@ -6,7 +6,8 @@
 mod encodings;
 mod thrift;
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::errors::{ParquetError, Result};
@@ -14,7 +15,7 @@ use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::page_index::offset_index::PageLocation;
 use zstd::bulk::Decompressor;
 
-use encodings::{Delta, Hybrid, Input, unpack};
+use encodings::{Delta, Hybrid, Input, Mark, unpack};
 
 /// Creating a context takes longer than unpacking a page. Threads share the idle ones, because each session has its own
 /// threads.
@@ -30,6 +31,8 @@ const PLAIN_DICTIONARY: usize = 2;
 const RLE: usize = 3;
 const DELTA_BINARY_PACKED: usize = 5;
 const RLE_DICTIONARY: usize = 8;
+/// Parquet requires the blocks of deltas to have at least this many.
+const BLOCK_VALUES_MIN: usize = 128;
 
 fn malformed(what: &str) -> ParquetError {
     ParquetError::General(format!("{what} is malformed"))
@@ -105,6 +108,9 @@ pub struct Page {
     values_at: usize,
     /// Where each entry of a dictionary of byte arrays begins.
     offsets: Vec<u32>,
+    /// Finding the marks of deltas takes twice as long as finding one value, so that waits until the page is read again.
+    was_read: AtomicBool,
+    marks: OnceLock<Vec<Mark>>,
 }
 
 impl Column {
@@ -160,7 +166,8 @@ impl Column {
                 input.prefixed()?;
             }
         }
-        Some(Page { header, width: self.width, body, levels_at, values_at, offsets })
+        let (was_read, marks) = Default::default();
+        Some(Page { header, width: self.width, body, levels_at, values_at, offsets, was_read, marks })
     }
 }
 
@@ -222,7 +229,8 @@ impl Page {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.body.len() + size_of_val(&self.offsets[..])
+        let marks = if self.header.encoding == DELTA_BINARY_PACKED { self.rows() / BLOCK_VALUES_MIN + 1 } else { 0 };
+        size_of::<Self>() + self.body.len() + size_of_val(&self.offsets[..]) + marks * size_of::<Mark>()
     }
 
     pub fn needs_dictionary(&self) -> bool {
@@ -257,7 +265,14 @@ impl Page {
             (PLAIN, Width::Bytes(width)) => Cursor::Fixed(values, width),
             (PLAIN, Width::Variable) => Cursor::Variable(Input(values), 0),
             (RLE, Width::Bit) => Cursor::Booleans(Hybrid::new(Input(values).prefixed()?, 1)?),
-            (DELTA_BINARY_PACKED, Width::Bytes(width @ (4 | 8))) => Cursor::Delta(Delta::new(values)?, width),
+            (DELTA_BINARY_PACKED, Width::Bytes(width @ (4 | 8))) => {
+                let mut sums = Delta::new(values)?;
+                if self.was_read.swap(true, Relaxed) {
+                    sums.marks =
+                        self.marks.get_or_init(|| Delta::new(values).and_then(Delta::marks).unwrap_or_default());
+                }
+                Cursor::Delta(sums, width)
+            }
             (PLAIN_DICTIONARY | RLE_DICTIONARY, _) => {
                 let (width, indexes) = values.split_first()?;
                 let dictionary = dictionary.filter(|page| page.header.kind == DICTIONARY_PAGE)?;

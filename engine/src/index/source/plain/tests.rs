@@ -137,7 +137,13 @@ impl Sample {
         Self {
             file: file.into(),
             metadata,
-            field: Field { iceberg, default: None, former_ids: Vec::new(), statistics_id: None },
+            field: Field {
+                iceberg,
+                default: None,
+                former_ids: Vec::new(),
+                statistics_id: None,
+                key: Default::default(),
+            },
             rows,
         }
     }

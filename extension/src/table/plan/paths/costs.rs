@@ -10,7 +10,7 @@ use std::cell::OnceCell;
 use pgrx::pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo};
 
 use super::{
-    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, Prices, READ_COST, ROW_COST, SEEK_COST},
+    prices::{BATCHED_KEY_COST, CACHED_ROW_COST, Prices, READ_COST, ROW_COST, SEEK_COST},
     seeks::{self, Scan, Seek, UNKNOWN_LIMIT},
     subqueries,
 };
@@ -189,7 +189,7 @@ impl<'a> Costs<'a> {
             }
             // The keys of a join may all be hot. Further conditions could leave few rows of many that have to be fetched.
             Some(lake) if is_batched && is_few && lake.is_tier() && (is_lookup || has_few_rows_per_key()) => {
-                return flat(Need::Keys, BATCHED_KEY_COST + rows * COPIED_ROW_COST);
+                return flat(Need::Keys, BATCHED_KEY_COST + rows * CACHED_ROW_COST);
             }
             _ if may_be_hot && order.is_empty() && !is_correlated => return flat(Need::Keys, 0.0),
             // No index may tempt the planner away from a top-N scan that does without the lake.

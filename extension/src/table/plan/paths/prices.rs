@@ -29,8 +29,8 @@ const US_PER_UNIT: f64 = 5.0;
 /// A round trip to an index, and a key that shares one with others.
 pub const SEEK_COST: f64 = 10.0;
 pub const BATCHED_KEY_COST: f64 = 1.0;
-/// A row from an index entry or a row copy.
-pub const COPIED_ROW_COST: f64 = 0.27;
+/// A row from an index entry or from cached pages.
+pub const CACHED_ROW_COST: f64 = 0.27;
 /// A row of which only the keys are fetched, because an OFFSET discards it.
 pub const SKIPPED_ROW_COST: f64 = 0.1;
 /// A position in a posting list, and in an entry of its own.
@@ -64,8 +64,8 @@ const PARTITIONS: f64 = 10.0;
 const CONCURRENT_REQUESTS: f64 = 64.0;
 /// With this correlation, the bounds of the files and row groups separate the values of a column.
 const CLUSTERED: f32 = 0.9;
-/// Until the engine has reported otherwise, this many rows of a table are assumed to get copies.
-const COPIED_ROWS: f64 = 1_000_000.0;
+/// Until the engine has reported otherwise, this many rows of a table are assumed to fit in its cache.
+const CACHED_ROWS: f64 = 1_000_000.0;
 
 /// A column that the scan reads.
 struct Column {
@@ -93,8 +93,8 @@ pub struct Prices<'a> {
     pub cold_rows: f64,
     group_rows: f64,
     columns: Vec<Column>,
-    /// The share of the rows that an index has to fetch from Parquet pages.
-    uncopied: f64,
+    /// The share of the rows that an index has to fetch from Parquet pages that are not cached.
+    uncached: f64,
     /// The cost of waiting for the store once, weighted by how often that has been necessary.
     wait: f64,
     /// The alternatives of a scan ask for the same selectivities again and again. The addresses are only compared.
@@ -136,12 +136,12 @@ impl<'a> Prices<'a> {
         let columns = (1..=rel.max_attr()).filter_map(column).collect();
         let counted = lake.keeps_hot_rows.then(|| estimate::table_rows(&lake.cold.table)).flatten();
         let (cold_rows, cache) = (counted.unwrap_or(rel.tuples()).max(1.0), observations::cache(lake.table));
-        let copied = cache.map_or(COPIED_ROWS / cold_rows, |it| f64::from(it.copied_percent) / 100.0);
+        let cached = cache.map_or(CACHED_ROWS / cold_rows, |it| f64::from(it.fitting_percent) / 100.0);
         let wait = cache.map_or(0.0, |it| f64::from(it.latency_us) / US_PER_UNIT);
-        let uncopied = (1.0 - copied).max(0.0);
+        let uncached = (1.0 - cached).max(0.0);
         let group_rows = GROUP_ROWS.min(if lake.cutoff.is_some() { cold_rows / PARTITIONS } else { cold_rows });
         let prices =
-            Self { root, rel, indexes, cold_rows, group_rows, columns, uncopied, wait, shares: RefCell::default() };
+            Self { root, rel, indexes, cold_rows, group_rows, columns, uncached, wait, shares: RefCell::default() };
         // SAFETY: the planner's state lies in this context, so the prices last as long as its handle.
         unsafe { &*PgMemoryContexts::For((*root.as_ptr()).planner_cxt).leak_and_drop_on_delete(prices) }
     }
@@ -214,11 +214,11 @@ impl<'a> Prices<'a> {
         for column in &self.columns {
             let page_rows = (PAGE_BYTES / column.bytes).clamp(1.0, PAGE_ROWS);
             let all_pages = (span / page_rows).max(1.0);
-            let read = self.uncopied * all_pages * (1.0 - (-rows / all_pages).exp());
+            let read = self.uncached * all_pages * (1.0 - (-rows / all_pages).exp());
             pages += read / self.columns.len() as f64;
             decoding += read * (PAGE_COST + page_rows * column.bytes * PAGE_BYTE_COST);
         }
-        rows * (COPIED_ROW_COST + self.received_row()) + decoding + self.waiting(pages)
+        rows * (CACHED_ROW_COST + self.received_row()) + decoding + self.waiting(pages)
     }
 
     /// The cost of requesting this many pages or chunks of each column.

@@ -4,7 +4,7 @@ use pgrx::pg_sys::{self};
 
 use super::{
     bitmaps,
-    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST, SKIPPED_ROW_COST},
+    prices::{BATCHED_KEY_COST, CACHED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST, SKIPPED_ROW_COST},
     ranges::{self, Ranges, summarizes},
 };
 use crate::{
@@ -69,9 +69,9 @@ pub fn of_lookup(lake: &Lake, index: pg_sys::Oid) -> Option<SeekPlan> {
     Some(plan_for_ranges((index.to_u32(), 0)))
 }
 
-/// The limits suit a small table whose rows have copies.
+/// The limits suit a small table whose pages are cached.
 fn plan_for_ranges((index, variant): (u32, u8)) -> SeekPlan {
-    let (first_rows, rows_max) = (FIRST_ROWS[0] as u32, (QUERY_COST / COPIED_ROW_COST) as u32);
+    let (first_rows, rows_max) = (FIRST_ROWS[0] as u32, (QUERY_COST / CACHED_ROW_COST) as u32);
     SeekPlan { index, variant, first_rows, rows_max, bitmap: None, reads_ranges: true, discards_rows: false }
 }
 
@@ -221,7 +221,7 @@ impl<'a> Scan<'a> {
         let skipped = fetched * wanted.map_or(0.0, |wanted| self.skipped_rows() / wanted).min(1.0);
         let fetched = fetched - skipped;
         let fetching = match index.has_values() && prices.reads_only(info.attributes()) {
-            true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
+            true => fetched * (CACHED_ROW_COST / 2.0 + prices.received_row()),
             false => {
                 let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
                 prices.fetch(fetched, prices.span(&ranges.search.conditions) * passed)
