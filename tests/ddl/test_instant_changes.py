@@ -217,11 +217,12 @@ def test_a_virtual_column_survives_large_statements_and_a_dump():
             agree(restored, t.name, ROWS, "SELECT sum(twice) FROM @")
 
 
-@pytest.mark.parametrize(("lake", "is_stored"), [("rest", True), ("default", False)])
-def test_a_large_table_stores_a_virtual_column_only_for_other_engines(lakes, lake, is_stored):
+@pytest.mark.parametrize("lake", ["rest", "default"])
+def test_a_large_table_stores_a_virtual_column_and_says_so(lakes, lake):
     t = Table(lakes[lake], rows=0)
     with t.db:
         t.db.execute(f"ALTER TABLE {t.name} SET (partition_by = 'id')")
         t.run("INSERT INTO @ SELECT generate_series(1, 33)")
         notices = announced(t, "ALTER TABLE @ ADD twice int GENERATED ALWAYS AS (id * 2)")
-        assert [column for column, _ in notices] == t.seen()[1:] == ["twice"] * is_stored
+        assert [column for column, _ in notices] == t.seen()[1:] == ["twice"]
+        t.db.execute(f"CREATE UNIQUE INDEX ON {t.name} (twice)")

@@ -113,7 +113,7 @@ impl ColdSize {
     }
 }
 
-pub(super) fn has_other_readers(table: pg_sys::Oid) -> bool {
+fn has_other_readers(table: pg_sys::Oid) -> bool {
     call(table, "SELECT coldfront._has_other_readers() WHERE $1 IS NOT NULL", &[]) == Some(true)
 }
 

@@ -1,13 +1,14 @@
 //! Decides whether a new virtual generated column is stored instead.
 //!
 //! Only PostgreSQL can compute its values, so no background job could add them to the data files later. Other engines get
-//! them only if the statement stores them, which rewrites the table.
+//! them only if the statement stores them, which rewrites the table. An Iceberg table does that by default, because programs
+//! that were written for earlier releases may go on to index the column or to read it with raw SQL.
 
 use pgrx::pg_sys;
 
 use crate::{
     catalog::table::Table,
-    ddl::column_defaults::{ColdSize, has_other_readers},
+    ddl::column_defaults::ColdSize,
     error::rewrite_notice,
     gucs, mesh,
     pg::{catalog, compat, tree::Tree},
@@ -38,9 +39,9 @@ fn stays_virtual(table: pg_sys::Oid, column: &str) -> bool {
     }
     let reason = if mesh::is_member() {
         "A mesh shares only the columns that the lake stores."
-    } else if !gucs::tables::defers_defaults() && has_other_readers(table) {
-        "Other engines get the values of a generated column only if it is stored. With coldfront.defer_defaults, it \
-         stays virtual."
+    } else if !gucs::tables::defers_defaults() {
+        "An Iceberg table stores a generated column, so that other engines and indexes get its values. With \
+         coldfront.defer_defaults, it stays virtual."
     } else {
         return true;
     };
