@@ -63,6 +63,20 @@ def test_a_cascading_delete_needs_few_requests(shop, children, condition):
     children.compare("SELECT * FROM @ ORDER BY id")
 
 
+def test_an_index_may_have_only_the_first_column_of_the_foreign_key(shop, children):
+    """The key of a partitioned table includes its time column, which the index of the referencing table often lacks."""
+    db, rows = children.db, f"FROM generate_series(1, {PARENTS}) AS i"
+    orders = Twins(db, "orders").create("id int, day int, PRIMARY KEY (id, day)", f"SELECT i, i / 100 {rows}")
+    items = Twins(db, "items").create("id int, day int", f"SELECT i, i / 100 {rows}")
+    for suffix in "", "_heap":
+        db.execute(f"CREATE INDEX ON items{suffix} (id); ALTER TABLE items{suffix} ADD FOREIGN KEY (id, day) REFERENCES orders{suffix} ON DELETE CASCADE")
+    db.execute("ANALYZE orders, items")
+    with shop.counting() as work:
+        orders.both("DELETE FROM @ WHERE id % 10 = 0")
+    assert work.requests < 40
+    items.compare("SELECT * FROM @ ORDER BY id")
+
+
 @pytest.mark.parametrize("keys", ["generate_series(1, 700)", f"generate_series({PARENTS - 300}, {PARENTS + 300})", "generate_series(2, 1400) / 2"])
 def test_ascending_keys_share_requests(shop, children, keys):
     assert requests(shop, children, f"SELECT look_up_@(ARRAY(SELECT {keys}))") < 50

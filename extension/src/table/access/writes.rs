@@ -96,10 +96,14 @@ fn prepare_delete_triggers(table: Rel<'_>, lake: &Lake, id: u64) {
     if triggers::of(table).is_some_and(|triggers| triggers.trig_delete_after_row) {
         let indexes = Indexes::of(lake);
         let announce = |oid, values: &mut dyn Iterator<Item = _>| {
-            let (index, mut key) = (indexes.as_ref().and_then(|all| all.find(oid, 0)), Vec::new());
-            // SAFETY: the values are those of the index's key columns.
-            if index.is_some_and(|index| unsafe { index.encode(&mut key, values) }) {
-                read_ahead::note_deleted(oid, &key);
+            let Some(index) = indexes.as_ref().and_then(|all| all.find(oid, 0)) else { return };
+            let (values, mut key) = (Vec::from_iter(values), Vec::new());
+            // The key of a partitioned table ends with its time column, which the index of a foreign key often lacks.
+            for columns in 1..=values.len() {
+                // SAFETY: the values are those of the index's first key columns.
+                if unsafe { index.encode(&mut key, values[..columns].iter().copied()) } {
+                    read_ahead::note_deleted((oid, columns), &key);
+                }
             }
         };
         old_rows::remember_keys(table, id, lake.own_changes(), announce).or_raise();

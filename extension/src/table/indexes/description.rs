@@ -97,7 +97,7 @@ impl ColdIndex {
     /// Replaces `key` with that of a row, or returns false if the index cannot have these values.
     ///
     /// # Safety
-    /// There is a value for each key column, which has its type.
+    /// The values are those of the first key columns, or of all, and have their types.
     pub unsafe fn encode(&self, key: &mut Vec<u8>, values: impl Iterator<Item = Option<Datum>>) -> bool {
         key.clear();
         self.parts.iter().zip(values).all(|(part, value)| match value {

@@ -16,10 +16,14 @@ use coldfront_core::index::{
     key,
     seek::{Part, Range, Reply, Seek, Task, Values},
 };
+use coldfront_core::sqlstate;
 use pgrx::pg_sys::Oid;
 
 use super::ranges;
-use crate::{catalog::embedded, error::Result};
+use crate::{
+    catalog::embedded,
+    error::{Error, Result},
+};
 
 /// Random keys seldom ascend this many times in a row. The number grows by the second one after rows were read in vain.
 const ASCENTS_MIN: u32 = 6;
@@ -35,6 +39,7 @@ const SEQUENCES_MAX: usize = 8;
 const END: [u8; 1] = [u8::MAX];
 
 /// A reply, and the values of its rows.
+#[derive(Default)]
 pub struct Answer {
     pub reply: Reply,
     pub payload: Vec<u8>,
@@ -62,12 +67,15 @@ struct Sequence {
     batch: Option<Batch>,
 }
 
+/// A unique index, and the number of its leading columns that a key has.
+type Prefix = (Oid, usize);
+
 /// The keys of the cold rows that this transaction has deleted.
 #[derive(Default)]
 struct DeletedKeys {
-    /// For each unique index, in the order of the deletions.
-    by_index: HashMap<Oid, Vec<Rc<[u8]>>>,
-    places: HashMap<Rc<[u8]>, (Oid, usize)>,
+    /// Each list is in the order of the deletions.
+    by_index: HashMap<Prefix, Vec<Rc<[u8]>>>,
+    places: HashMap<Rc<[u8]>, (Prefix, usize)>,
 }
 
 thread_local! {
@@ -82,7 +90,7 @@ pub fn end_transaction() {
 }
 
 /// Records the encoded key of a deleted row, for which triggers may look in other tables.
-pub fn note_deleted(index: Oid, key: &[u8]) {
+pub fn note_deleted(index: Prefix, key: &[u8]) {
     DELETED.with_borrow_mut(|deleted| {
         let DeletedKeys { by_index, places } = deleted.get_or_insert_default();
         if places.len() < DELETED_KEYS_MAX {
@@ -128,7 +136,11 @@ pub fn answer(
     if let Some((ranges, rows_max)) = sequence.guess(range) {
         let (snapshot, rows_per_range_max) = (request.snapshot, rows_max);
         let mut wide = Seek { snapshot, ranges, rows_max, rows_per_range_max, lists_keys: true, ..Seek::default() };
-        let answer = send(&mut wide)?;
+        let answer = match send(&mut wide) {
+            // A damaged or unavailable page may have only rows that nobody will ask for.
+            Err(Error::Engine(failure)) if failure.sqlstate != sqlstate::QUERY_CANCELED => Answer::default(),
+            other => other?,
+        };
         sequence.batch = Some(Batch::new(wide.ranges, answer, columns));
     }
     let rows_max = request.rows_max.min(request.rows_per_range_max) as usize;
