@@ -179,6 +179,7 @@ def test_a_damaged_page_fails_only_its_own_lookups(bare, db):
     path.write_bytes(intact[:at] + bytes([intact[at] ^ 1]) + intact[at + 1 :])
     kill_engine(bare)
     t.compare("SELECT * FROM @ WHERE id = 18000")
+    db.execute("DO 'DECLARE found damaged; BEGIN FOR key IN 19199..19499 LOOP SELECT * INTO STRICT found FROM damaged WHERE id = key; END LOOP; END'")
     assert path.name in str(fails(db, "SELECT * FROM damaged WHERE id = 20000", "XX001"))
     path.write_bytes(intact)
     t.compare("SELECT * FROM @ WHERE id = 20000")

@@ -239,10 +239,13 @@ def test_an_old_snapshot_neither_misses_keys_nor_leaves_orphans(connect):
         drain(db, "child")
 
 
-def test_an_old_snapshot_gets_a_serialization_failure_after_a_change_of_columns(connect):
+def test_an_old_snapshot_gets_a_serialization_failure_only_after_a_rewrite(connect):
     db, old = connect(), connect()
     old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
     db.execute("ALTER TABLE t ADD w integer DEFAULT 1")
+    assert sorted(old.execute("TABLE t")) == sorted(db.execute("TABLE t")) != []
+    old.execute("COMMIT; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    db.execute("ALTER TABLE t ALTER w TYPE text")
     fails(old, "TABLE t", "40001")
 
 

@@ -275,6 +275,34 @@ def test_current_of_needs_no_locking_clause(make, form, has_key):
     refused(t, "DECLARE c CURSOR FOR SELECT count(*) FROM {t}; FETCH c; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
 
 
+@pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
+@pytest.mark.parametrize("form", ["heap", *FORMS])
+def test_current_of_in_a_locking_cursor_over_hot_rows(make, form, isolation):
+    t = make(form, has_key=True)
+    t.run("INSERT INTO {t} VALUES (1, 0)")
+    if form != "heap":
+        t.cool()
+    t.run(f"INSERT INTO {{t}} VALUES (2, 0, {NEW}), (3, 0, {NEW})")
+    for condition, change in ("id = 2", "UPDATE {t} SET v = v + 1"), ("id > 2", "DELETE FROM {t}"):
+        t.run(f"BEGIN ISOLATION LEVEL {isolation}; DECLARE c CURSOR FOR SELECT FROM {{t}} WHERE {condition} FOR UPDATE; FETCH c")
+        t.run(f"UPDATE {{t}} SET v = v + 1 WHERE CURRENT OF c; {change} WHERE CURRENT OF c; COMMIT")
+    assert t.rows(CONTENT) == [(1, 0), (2, 2)]
+
+
+@pytest.mark.parametrize("later_key", [1, 3])
+@pytest.mark.parametrize("form", ["heap", *FORMS])
+def test_a_stable_key_is_evaluated_when_the_scan_runs(make, form, later_key):
+    t = make(form, has_key=True)
+    t.run("INSERT INTO {t} VALUES (1, 0)")
+    if form != "heap":
+        t.cool()
+    t.run(f"INSERT INTO {{t}} VALUES (2, 0, {NEW}), (3, 0, {NEW})")
+    with t.db.transaction():
+        t.run("SET LOCAL app.key = 2; DECLARE c CURSOR FOR SELECT id FROM {t} WHERE id = current_setting('app.key')::int FOR UPDATE")
+        t.run(f"SET LOCAL app.key = {later_key}")
+        assert t.rows("FETCH ALL c") == [(later_key,)]
+
+
 CURSORS = [
     "SELECT id, r::text FROM {t} AS r",
     "SELECT id, r, r IS NOT NULL, (SELECT to_json(r)) FROM {t} AS r",

@@ -16,7 +16,7 @@ use crate::{
     mesh,
     pg::{
         catalog, config,
-        handles::{Rel, Slot, Snapshot},
+        handles::{OpenRel, Rel, Slot, Snapshot},
         index, inval, locks,
         row::Moment,
         xact,
@@ -128,6 +128,12 @@ impl Lake {
         if self.keeps_hot_rows {
             locks::share_tid_lock(self.foreign_table);
         }
+    }
+
+    /// Whether the table has a hot tier, and the transaction has called [`Self::lock_hot_tids`].
+    pub fn holds_hot_tids(&self) -> bool {
+        let is_held = |opened: OpenRel| opened.get().is_locked(pg_sys::RowShareLock);
+        self.keeps_hot_rows && OpenRel::without_lock(self.foreign_table).is_some_and(is_held)
     }
 
     /// Whether a drain could move a row of the heap part.

@@ -87,7 +87,6 @@ impl<'a> Snapshot<'a> {
         self.kind() == SnapshotType::SNAPSHOT_DIRTY
     }
 
-    /// Returns the first command of this transaction whose changes the snapshot does not see.
     pub fn visibility(self) -> Visibility {
         // On a primary, a running transaction can add subtransactions while another one ends. A standby lists all
         // transactions as subtransactions.
@@ -95,6 +94,7 @@ impl<'a> Snapshot<'a> {
         Visibility([self.xmin().into_inner(), self.xmax().into_inner(), running])
     }
 
+    /// Returns the first command of this transaction whose changes the snapshot does not see.
     pub fn command(self) -> u32 {
         self.read(|snapshot| snapshot.curcid)
     }

@@ -16,7 +16,8 @@ use crate::{
     error::OrRaise,
     pg::{
         compat,
-        handles::{Rel, Slot, Snapshot},
+        handles::{OwnedSlot, Rel, Slot, Snapshot},
+        internals,
     },
     table::{lake::Lake, originals::heap, tid},
 };
@@ -100,13 +101,22 @@ pub unsafe extern "C-unwind" fn is_valid(scan: pg_sys::TableScanDesc, at: ItemPo
     unsafe { tid::is_cold(*at) || heap!(tuple_tid_valid(scan, at)) }
 }
 
+/// Whether a row is in the hot tier, where no drain would take it and this transaction keeps it from being moved. A cursor
+/// FOR UPDATE that has met only such rows has not excluded drains.
+fn stays_hot(table: Rel<'_>, lake: &Lake, at: pg_sys::ItemPointerData) -> bool {
+    let row = OwnedSlot::for_table(table);
+    // SAFETY: the slot was made for this table.
+    let fetch = || unsafe { internals::fetch_stored(table, at, Snapshot::any(), row.get()) };
+    lake.holds_hot_tids() && !tid::is_cold(at) && fetch() && !lake.may_move(row.get())
+}
+
 /// Follows a row to the version that the scan's snapshot sees, for WHERE CURRENT OF.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn latest(scan: pg_sys::TableScanDesc, at: ItemPointer) {
     // SAFETY: the scan has an open table and a registered snapshot.
     unsafe {
         if let Some(lake) = Lake::of(Rel::new((*scan).rs_rd)).or_raise() {
-            if !lake.holds_rows() {
+            if !lake.holds_rows() && !stays_hot(Rel::new((*scan).rs_rd), &lake, *at) {
                 old_rows::not_locked(lake.table).raise();
             }
             old_rows::follow_new_version(Rel::new((*scan).rs_rd), &mut *at);

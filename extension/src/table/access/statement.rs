@@ -236,7 +236,8 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
         if let Route::Collecting(Collecting { collector, .. }) = route {
             let close = || collector.borrow().close();
             xact::with_snapshot(close).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
-            // The next UPDATE of the transaction would move these rows to the heap part. Nobody waits for an earlier drain.
+            // The next UPDATE of the transaction would move these rows to the heap part. Draining them now instead delays
+            // no other session, because the table is locked anyway.
             if kind == ModifyKind::Update && collector.borrow().is_staged() && lake.is_being_migrated() {
                 lake.drain_later();
             }

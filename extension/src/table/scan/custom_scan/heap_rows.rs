@@ -245,6 +245,11 @@ impl HeapRows {
         }
     }
 
+    /// Makes the scan search for its key again, because that may have changed.
+    pub fn forget_preview(&mut self) {
+        self.switch_to(Phase::Start);
+    }
+
     pub fn end(&mut self) {
         self.switch_to(Phase::Done);
         // SAFETY: the scans are open, and are ended once.

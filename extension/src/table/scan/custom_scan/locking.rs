@@ -57,20 +57,25 @@ pub fn at_start(
     // Only the conditions that do not depend on other nodes can be evaluated yet.
     let mut known = cold.conditions.clone();
     known.retain(|condition| !expressions::comes_from_nodes(*condition));
+    // A trigger, or a SET before a cursor's first FETCH, can change the value of a stable function until the scan runs.
+    let is_fixed = !known.iter().any(|condition| condition.has_mutable_functions());
     if lake.locks_late() {
         let is_decided = known.len() == cold.conditions.len() || (plan.is_joined && plan.index.is_none());
         if is_decided && !plan.is_only_top_n {
             let bounds = ColdBounds::seen_by(lake, node.snapshot())?;
             let may_match = Gate::new(node, &known, bounds).is_open();
-            cold.is_excluded = !(may_match && cold.lock_if_matched((node, plan), &known, lake)?);
+            cold.is_excluded = !(may_match && cold.lock_if_matched((node, plan), &known, lake)?) && is_fixed;
         }
         return Ok(());
     }
     if xact::uses_transaction_snapshot() {
         return Ok(());
     }
-    cold.is_excluded = meets_only_hot_rows((node, plan), lake, &known, (heap, cold));
-    cold.lacks_lock = cold.is_excluded;
+    cold.lacks_lock = meets_only_hot_rows((node, plan), lake, &known, (heap, cold));
+    cold.is_excluded = cold.lacks_lock && is_fixed;
+    if !is_fixed {
+        heap.forget_preview();
+    }
     if cold.lacks_lock {
         return Ok(());
     }
