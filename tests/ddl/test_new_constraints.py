@@ -45,6 +45,7 @@ def alter(shop, form: str, command: str, before: str = "") -> tuple[str | None, 
         ("ALTER customer SET NOT NULL, ALTER invoice SET NOT NULL", "23502"),
         ("ADD CHECK (invoice > 0)", None),
         ("ADD CHECK (invoice <> 77)", "23514"),
+        ("ADD CHECK (id > -1 AND id < 10::numeric::bigint * 100000)", None),
         ("ALTER customer SET NOT NULL, ADD CHECK (id <> 77)", "23514"),
         ("ADD CHECK (id <> 77) NOT VALID, ALTER customer SET NOT NULL", None),
         ("ADD rank int NOT NULL DEFAULT 3 CHECK (rank > 0)", None),
@@ -74,6 +75,28 @@ def test_only_violations_are_fetched(shop, form, command, sqlstate):
 )
 def test_a_violation_in_a_cold_row_is_found(shop, form, before, command, sqlstate):
     assert alter(shop, form, command, before)[0] == alter(shop, "heap", command, before)[0] == sqlstate
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize(
+    ("command", "sqlstate"),
+    [
+        ("ADD CHECK (1 / (id - 77) + id + id > 0 OR id = 77)", "22012"),
+        ("ADD CHECK (id + id + id + id + id = 385 OR 1 / (id - 77) < 2)", None),
+        ("ADD rank int DEFAULT 0 CHECK (id > 0 OR 1 / rank > 0)", None),
+    ],
+)
+def test_a_constraint_is_evaluated_in_the_order_of_its_text(shop, form, command, sqlstate):
+    assert alter(shop, form, command)[0] == alter(shop, "heap", command)[0] == sqlstate
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("command", ["DROP CONSTRAINT fine, ADD CONSTRAINT fine", "ADD CONSTRAINT again"])
+def test_the_same_expression_is_verified_again(shop, form, command):
+    function = "CREATE OR REPLACE FUNCTION is_fine(bigint) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1 <> {}; END'"
+    before = f"{function.format(-1)}; ALTER TABLE orders ADD CONSTRAINT fine CHECK (is_fine(id)); {function.format(77)}"
+    command += " CHECK (is_fine(id)), ALTER customer SET NOT NULL"
+    assert alter(shop, form, command, before)[0] == alter(shop, "heap", command, before)[0] == "23514"
 
 
 @pytest.mark.parametrize("form", FORMS)

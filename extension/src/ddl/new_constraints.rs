@@ -45,7 +45,8 @@ fn need_of_command(command: Tree<pg_sys::AlterTableCmd>) -> Need {
         At::AT_AddColumn => {
             command.column().constraints().iter().map(need_of_constraint).max().unwrap_or(Need::Nothing)
         }
-        At::AT_ColumnDefault | At::AT_DropNotNull | At::AT_DropConstraint | At::AT_DropColumn => Need::Nothing,
+        At::AT_ColumnDefault | At::AT_DropNotNull | At::AT_DropColumn => Need::Nothing,
+        // A constraint that is dropped and added again would be taken for one that has been verified.
         _ => Need::AllRows,
     }
 }

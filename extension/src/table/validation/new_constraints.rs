@@ -26,7 +26,8 @@ struct Verified {
     /// not taken for that of the statement.
     context: pg_sys::MemoryContext,
     not_null_columns: Vec<i16>,
-    checks: Vec<String>,
+    /// The name and the expression of each.
+    checks: Vec<(String, String)>,
 }
 
 thread_local! {
@@ -60,9 +61,10 @@ impl Drop for Verification {
     }
 }
 
-fn valid_checks(row: Descriptor<'_>) -> Vec<String> {
-    // SAFETY: each constraint has the text of an expression.
-    row.checks().iter().filter(|check| check.ccvalid).map(|check| unsafe { catalog::text(check.ccbin) }).collect()
+fn valid_checks(row: Descriptor<'_>) -> Vec<(String, String)> {
+    // SAFETY: each constraint has a name and the text of an expression.
+    let texts = |check: &pg_sys::ConstrCheck| unsafe { (catalog::text(check.ccname), catalog::text(check.ccbin)) };
+    row.checks().iter().filter(|check| check.ccvalid).map(texts).collect()
 }
 
 /// Returns a condition that all violating rows meet, if the scan that begins now is that of a [`Verification`].
@@ -81,11 +83,17 @@ pub unsafe fn violation<'a>(table: Rel<'_>) -> Option<Tree<'a>> {
     let required = row.columns().filter(|it| it.attnotnull && !before.not_null_columns.contains(&it.attnum));
     let mut violations: Vec<_> =
         required.map(|it| build.is_null(build.column(1, table.oid(), it.attnum).node())).collect();
-    for text in valid_checks(row).iter().filter(|text| !before.checks.contains(text)) {
+    for (_, text) in valid_checks(row).iter().filter(|check| !before.checks.contains(check)) {
         // SAFETY: the text is that of an expression in the catalog.
         let check: Tree = unsafe { Tree::new(pg_sys::stringToNode(node::c_string(text)).cast()) };
         // The scan evaluates its condition as the table's owner, and PostgreSQL as the user.
         if kind(check) == Kind::Other || check.has_mutable_functions() {
+            return None;
+        }
+        // The planner reorders the parts of a condition, so an expression that can fail might do so for other rows than in
+        // PostgreSQL. A virtual column can stand for such an expression.
+        let check = check.folded(None);
+        if kind(check) != Kind::Comparison || row.columns().any(|column| !column.is_stored()) {
             return None;
         }
         violations.push(build.not(check));
