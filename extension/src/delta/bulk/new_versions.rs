@@ -17,6 +17,7 @@ use crate::{
     engine::{row_set, rowid},
     error::{Error, Result},
     pg::{
+        catalog,
         handles::{OwnedSlot, Rel, Slot, Snapshot},
         internals, interrupts,
         memory::in_temporary_context,
@@ -68,7 +69,12 @@ pub fn copy_of(table: Rel<'_>, id: u64, row: Slot<'_>) -> Result<pg_sys::ItemPoi
     let copy = known.or_else(|| index.free.get_mut(&row_identity::of(table, row).hash)?.pop());
     index.taken.extend(copy.map(|copy| (id, copy)));
     write.copies.replace(Some(index));
-    let missing = || Error::value(coldfront_core::sqlstate::INTERNAL, "coldfront: an updated row has no copy");
+    let missing = || {
+        let name = catalog::qualified_name(table.oid());
+        let message =
+            format!("coldfront: cannot find the new version of a row of {name} that this transaction has updated");
+        Error::refused(coldfront_core::sqlstate::INTERNAL, message, "Retry the transaction.")
+    };
     copy.and_then(rowid::delta_tid).ok_or_else(missing)
 }
 
