@@ -106,6 +106,49 @@ def test_an_older_snapshot_reads_a_tiered_table(t):
                     fails(old, f"INSERT INTO {name} VALUES (30, '2020-01-01')", "23505")
 
 
+@pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
+@pytest.mark.parametrize("change", ["DROP code, ADD code text", "RENAME code TO label", "ALTER ts TYPE timestamptz"])
+def test_columns_that_change_after_a_rollback_has_released_the_lock(t, change):
+    t.run("ALTER TABLE @ ADD PRIMARY KEY (id)")
+    with second_session(t) as old:
+        old.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT s; TABLE {t.name}; ROLLBACK TO s")
+        t.run(f"ALTER TABLE @ {change}")
+        for statement in "TABLE @", "SELECT * FROM @ WHERE id = 3", "UPDATE @ SET id = id + 100":
+            fails(old, statement.replace("@", t.name), "40001")
+            old.execute("ROLLBACK TO s")
+        old.execute("ROLLBACK")
+    t.agree(ROWS)
+
+
+def test_a_transaction_may_roll_back_its_own_changes_of_columns(t):
+    t.db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    t.run("ALTER TABLE @ ADD first int DEFAULT 1", drains=False)
+    with t.db.transaction(force_rollback=True):
+        t.run("ALTER TABLE @ DROP code", drains=False)
+        t.agree(ROWS)
+    t.agree(ROWS)
+    t.db.execute("COMMIT")
+
+
+@pytest.mark.parametrize("change", ["ADD z int", "DROP code", "ALTER ts TYPE timestamptz"])
+def test_other_engines_keep_the_updated_cold_rows_of_a_tiered_table(t, change):
+    name = f"{t.name}_tiered"
+    t.db.execute(f"CREATE TABLE {name} AS TABLE {t.name}_heap; ALTER TABLE {name} ADD PRIMARY KEY (id), ALTER ts SET NOT NULL")
+    t.db.execute(f"CALL coldfront.tier_table('{name}', 'ts', '30 days')")
+    t.db.execute(f"CALL coldfront.archive_now('{name}')")
+    t.db.execute(f"UPDATE {name} SET n = 0 WHERE id < 4")
+    t.db.execute(f"ALTER TABLE {name} {change}")
+    rows = t.lake.catalog.load_table((SCHEMA, name)).scan(selected_fields=("id", "n")).to_arrow().to_pylist()
+    assert sorted((row["id"], row["n"]) for row in rows) == [(key, key * (key >= 4)) for key in range(1, 31)]
+
+
+@pytest.mark.parametrize(("kind", "value"), [("float4[]", "'{-0,1}'"), ("float8[]", "'{-0,NULL}'"), ("tsquery[]", "ARRAY['a&(b&c)'::tsquery]")])
+def test_a_backfill_of_values_that_the_lake_normalizes_can_be_changed_again(t, kind, value):
+    t.run(f"INSERT INTO @ SELECT generate_series(31, 30000); ALTER TABLE @ ADD x {kind}")
+    t.run(f"UPDATE @ SET x = {value}; DELETE FROM @ WHERE id % 1000 = 8")
+    t.agree("SELECT count(x), sum(id) FROM @")
+
+
 def test_a_stable_function_that_has_waited_for_the_lock_answers(t):
     t.db.execute(f"CREATE FUNCTION {t.name}_sum() RETURNS bigint STABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT sum(id) FROM {t.name}); END'")
     t.run("DELETE FROM @ WHERE id > 3", drains=False)

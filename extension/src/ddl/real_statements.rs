@@ -1,5 +1,6 @@
 //! Adjusts the statements that create or change real tables before PostgreSQL runs them.
 
+mod updated_cold_rows;
 mod virtual_columns;
 
 use coldfront_core::sqlstate;
@@ -162,6 +163,7 @@ fn before_alter(plan: &mut Plan) {
         skip_validation(plan, syntax::resolve(original.relation()));
     }
     OPTIONS.take();
+    updated_cold_rows::drain(original);
     prepare_type_changes(plan);
     let Some(table) = table else { return };
     let alter = plan.edit::<pg_sys::AlterTableStmt>();

@@ -7,6 +7,7 @@ pub mod heap_catalog;
 pub mod history;
 pub mod indexes;
 pub mod query;
+mod released_locks;
 pub mod rewrite;
 pub mod row_batches;
 pub mod row_set;

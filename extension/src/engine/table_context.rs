@@ -25,36 +25,32 @@ impl Session {
     /// must be the same by then, or the statement fails.
     pub fn send_context(&mut self, scope: Scope, sql: &str) -> Result<()> {
         let is_newest = scope == Scope::Write && !xact::uses_transaction_snapshot();
-        self.send_table_context(&lake_names::tables(sql), if is_newest { newest } else { seen })
+        self.tell_context(&table_context(&lake_names::tables(sql), if is_newest { newest } else { seen })?)
     }
 
     /// Like [`Self::send_context`], for writes and raw SQL. With a REST catalog, they use the latest state at every
     /// isolation level, unless the transaction has read the table before.
     pub fn send_write_context(&mut self, scope: Scope, sql: &str) -> Result<()> {
-        let context = write_context(scope, sql)?;
-        self.connection()?.tell(Kind::TableContext, &context)
+        self.tell_context(&write_context(scope, sql)?)
     }
 
     /// Like [`Self::send_write_context`], for a request that may write data files of a table.
     pub fn send_file_context(&mut self, table: &TableRef) -> Result<()> {
         let written = Some((table.clone(), is_indexed(table)));
         let context = TableContext { written, ..write_context(Scope::Write, &table.to_string())? };
-        self.connection()?.tell(Kind::TableContext, &context)
+        self.tell_context(&context)
     }
 
     /// Makes the engine use the latest state, regardless of the transaction's snapshot. Commits are validated against
     /// it.
     pub fn send_latest_context(&mut self, tables: &[TableRef]) -> Result<()> {
-        self.send_table_context(tables, newest)
+        let context = table_context(tables, newest)?;
+        self.connection()?.tell(Kind::TableContext, &context)
     }
 
-    fn send_table_context(
-        &mut self,
-        tables: &[TableRef],
-        location: fn(&TableRef) -> Result<Option<Source>>,
-    ) -> Result<()> {
-        let context = table_context(tables, location)?;
-        self.connection()?.tell(Kind::TableContext, &context)
+    fn tell_context(&mut self, context: &TableContext) -> Result<()> {
+        context.bound.iter().try_for_each(|identity| self.txn.refuse_changed_columns(&identity.table))?;
+        self.connection()?.tell(Kind::TableContext, context)
     }
 
     /// Returns a table's size and current snapshot as the running statement sees them.

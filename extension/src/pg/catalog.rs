@@ -332,6 +332,20 @@ pub fn may_be_redefined(table: pg_sys::Oid, snapshot: Snapshot<'_>) -> bool {
     }
 }
 
+/// Returns the transactions that last changed each column of a relation, including dropped columns.
+pub fn writers_of_columns(relation: pg_sys::Oid) -> impl Iterator<Item = pg_sys::TransactionId> {
+    (1_i16..).map_while(move |number| {
+        // SAFETY: the cache has these two keys, and the tuple is pinned while it is read.
+        unsafe {
+            let cache = pg_sys::SysCacheIdentifier::ATTNUM as i32;
+            let found = pg_sys::SearchSysCache2(cache, relation.into(), number.into()).as_mut()?;
+            let writer = pg_sys::submodules::htup::HeapTupleHeaderGetXmin(found.t_data);
+            pg_sys::ReleaseSysCache(found);
+            Some(writer)
+        }
+    })
+}
+
 /// Whether a schema holds the temporary objects of any session.
 pub fn is_temporary_schema(schema: pg_sys::Oid) -> bool {
     // SAFETY: the lookup accepts any OID.

@@ -37,6 +37,7 @@ impl State {
             Self { source: None, version: Version::Head, own_changes: None, staged: view.inputs(), group: None };
         stale_snapshot::refuse_later_snapshot(lake.foreign_table, snapshot)?;
         indexes::connect()?;
+        session::with(|s| s.txn.refuse_changed_columns(table))?;
         let changes = lake.own_changes();
         if changes > 0 || session::with(|s| s.txn.has_created(table)) {
             let is_current = session::with(|s| s.txn.changes_before(table, snapshot.command())) == changes
