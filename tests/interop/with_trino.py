@@ -52,3 +52,14 @@ def test_partition_fields_whose_names_are_not_avro_names(engines):
         ours.execute("""CREATE TABLE {} (id int, "event-date" date, "1größe" text) USING iceberg WITH (partition_by = 'day("event-date"), "1größe"')""")
         ours.execute("INSERT INTO {} VALUES (1, '2026-01-01', 'a'), (2, '2026-01-02', 'a'), (3, '2026-01-02', 'b')")
     assert theirs.execute("""SELECT id FROM {} WHERE "event-date" = DATE '2026-01-02' AND "1größe" = 'a'""") == [[2]]
+
+
+def test_small_pages_and_large_dictionaries_of_an_indexed_table(engines):
+    ours, theirs, _ = engines("indexed", "embedded", "wal")
+    with ours.db:
+        ours.execute("CREATE TABLE {} (id bigint PRIMARY KEY, shop int, amount numeric(12,2), label text, note text) USING iceberg")
+        ours.execute("""INSERT INTO {} SELECT i, mod(i * 7919, 30011), i / 100.0, 'label ' || mod(i * 31, 20011), nullif(md5(i::text), md5('7'))
+                          FROM generate_series(1, 200000) AS i""")
+        summary = "SELECT count(note), sum(id * shop), CAST(sum(amount) AS varchar), count(DISTINCT label), min(note), max(note) FROM {}"
+        for query in summary, "SELECT id, shop, label, note FROM {} WHERE id IN (1, 7, 99999, 200000) ORDER BY id":
+            assert theirs.execute(query) == [list(row) for row in ours.db.execute(query.format(ours.table))]
