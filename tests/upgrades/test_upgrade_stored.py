@@ -239,13 +239,14 @@ def check_stored_indexes(server, db: psycopg.Connection, release: str, stored_ru
     assert db.execute("SELECT problem FROM coldfront.check('1 min', p_verify_indexes => true) WHERE problem ~ '^index '").fetchall() == []
 
 
-def check_stored_summary(db: psycopg.Connection) -> None:
-    """A false bound hides a cold row only if statements trust the stored summary."""
+def check_stored_summary(server) -> None:
+    """A false bound hides a cold row only if statements trust the stored summary. A session keeps the one that it has read."""
     lookup = "SELECT FROM kept.expiring WHERE id = 100"
-    with db.transaction(force_rollback=True):
+    with server.connect() as db, db.transaction(force_rollback=True):
         db.execute("UPDATE coldfront.lake_summary SET columns = replace(columns, '180', '50')")
         assert db.execute(lookup).rowcount == 0
-    assert db.execute(lookup).rowcount == 1
+    with server.connect() as db:
+        assert db.execute(lookup).rowcount == 1
 
 
 def check_stored_rollups(db: psycopg.Connection, release: str) -> None:
@@ -273,7 +274,7 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, release, tmp_
         db.execute(UPDATE)
         assert db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall() == summaries
         check_stored_indexes(server, db, release, stored_runs)
-        check_stored_summary(db)
+        check_stored_summary(server)
         check_stored_rollups(db, release)
         assert_equal_to_heap(db, relations)
         # A table in a REST catalog gets its default at once.
