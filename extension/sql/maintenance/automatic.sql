@@ -73,7 +73,7 @@ BEGIN
           LEFT JOIN coldfront.maintenance_config AS c USING (schema_name, table_name)
           LEFT JOIN coldfront.compacted_version AS seen ON seen.iceberg_table = v.iceberg_table
           LEFT JOIN coldfront._table_versions() AS n ON n.iceberg_table = v.iceberg_table
-          -- The first reader makes the compactor fill the hidden columns, although no table has changed.
+          -- The first reader makes the compactor fill the deferred defaults, although no table has changed.
          CROSS JOIN concat(n.version, (SELECT ' with readers' WHERE coldfront._has_other_readers())) AS state (version)
          CROSS JOIN LATERAL (SELECT coalesce(extract(epoch FROM c.snapshot_age)::float8, v_window) / 7,
                                     CASE WHEN seen.version = state.version THEN v_day ELSE 0 END)

@@ -7,7 +7,7 @@
 use pgrx::pg_sys::{self, AlterTableType as At};
 
 use crate::{
-    catalog::table::Table,
+    catalog::{real_tables, table::Table},
     ddl::{call::call, syntax},
     delta,
     pg::{catalog, locks, privilege, tree::Tree},
@@ -19,7 +19,10 @@ pub(super) fn drain(alter: Tree<pg_sys::AlterTableStmt>) {
     };
     let table = if alter.cmds().iter().any(changes_columns) { syntax::resolve(alter.relation()) } else { return };
     let hot_tiers = |lock| {
-        super::real_parts(table, lock).filter(|part| Table::of(*part).is_some_and(|found| found.keeps_hot_rows()))
+        catalog::with_descendants(table, lock)
+            .into_iter()
+            .filter(|part| real_tables::is_real_table(*part))
+            .filter(|part| Table::of(*part).is_some_and(|found| found.keeps_hot_rows()))
     };
     let is_affected = matches!(catalog::relation_kind(table), b'r' | b'p')
         && privilege::owns_relation(table, privilege::current_user())
