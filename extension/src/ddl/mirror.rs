@@ -9,6 +9,7 @@ use super::{
     column_defaults::{self, ColdSize, ColumnDefault},
     indexes,
     layout::Layout,
+    real_parts::has_tombstones,
 };
 use crate::{
     catalog::{
@@ -129,10 +130,6 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
         indexes::note_conversion(table);
     }
     call(table, "SELECT coldfront._add_partition_checks($1::pg_catalog.regclass, $2)", &[retyped?.into()])
-}
-
-fn has_tombstones(table: pg_sys::Oid) -> bool {
-    Table::foreign_table_of(table).and_then(delta::of).is_some_and(delta::changes_cold_rows)
 }
 
 /// Changes the definitions, and empties an obsolete Iceberg table. It reads no row of the heap part, which may still have

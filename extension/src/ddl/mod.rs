@@ -39,6 +39,7 @@ mod owner;
 pub mod part_access;
 pub mod plan;
 pub mod real_constraints;
+mod real_parts;
 pub mod real_statements;
 pub mod real_tables;
 pub mod reassign;

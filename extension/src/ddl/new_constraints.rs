@@ -2,10 +2,10 @@
 
 use pgrx::pg_sys::{self, AlterTableType as At, ConstrType};
 
-use super::syntax;
+use super::{real_parts, syntax};
 use crate::{
     catalog::real_tables,
-    pg::{catalog, locks, privilege, tree::Tree},
+    pg::{catalog, locks, tree::Tree},
     table::validation::new_constraints::Verification,
 };
 
@@ -25,16 +25,14 @@ pub(super) fn prepare(alter: Tree<pg_sys::AlterTableStmt>) -> Option<Verificatio
     }
     let table = syntax::resolve(alter.relation());
     let is_recursive = alter.relation()?.inh();
-    let real_parts = |lock| {
+    let affected_parts = |lock| {
         let parts = if is_recursive { catalog::with_descendants(table, lock) } else { vec![table] };
         parts.into_iter().filter(|part| real_tables::is_real_table(*part))
     };
-    let is_affected = matches!(catalog::relation_kind(table), b'r' | b'p')
-        && privilege::owns_relation(table, privilege::current_user())
-        && real_parts(pg_sys::NoLock).next().is_some();
+    let is_affected = real_parts::is_own_table(table) && affected_parts(pg_sys::NoLock).next().is_some();
     is_affected.then(|| {
         locks::relation_xact(table);
-        Verification::begin(real_parts(pg_sys::AccessExclusiveLock))
+        Verification::begin(affected_parts(pg_sys::AccessExclusiveLock))
     })
 }
 

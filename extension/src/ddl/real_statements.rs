@@ -13,6 +13,7 @@ use super::{
     new_tables::OPTIONS,
     plan::Plan,
     real_constraints::{has_invalid_index, is_being_restored},
+    real_parts,
     real_tables::require_shared_rows,
     restore, syntax, unlogged,
 };
@@ -141,16 +142,11 @@ fn convert_view(alter: Tree<pg_sys::AlterTableStmt>) -> bool {
     true
 }
 
-/// Returns the real tables among a table and its descendants.
-fn real_parts(table: pg_sys::Oid, lock: u32) -> impl Iterator<Item = pg_sys::Oid> {
-    catalog::with_descendants(table, lock).into_iter().filter(|part| real_tables::is_real_table(*part))
-}
-
 /// A pending bulk write has neither index entries nor new columns.
 fn settle_bulk_writes(range: Option<Tree<pg_sys::RangeVar>>) {
     let table = if bulk::has_pending() { syntax::resolve(range) } else { return };
     if matches!(catalog::relation_kind(table), b'r' | b'p') {
-        for delta in real_parts(table, pg_sys::NoLock).filter_map(Table::foreign_table_of).filter_map(delta::of) {
+        for delta in real_parts::of(table, pg_sys::NoLock).filter_map(Table::foreign_table_of).filter_map(delta::of) {
             xact::with_snapshot(|| bulk::settle(delta)).or_raise();
         }
     }
@@ -219,10 +215,7 @@ fn prepare_type_changes(plan: &mut Plan) {
         return;
     }
     let table = syntax::resolve(original.relation());
-    if matches!(catalog::relation_kind(table), b'r' | b'p')
-        && privilege::owns_relation(table, privilege::current_user())
-        && real_parts(table, pg_sys::NoLock).next().is_some()
-    {
+    if real_parts::is_own_table(table) && real_parts::of(table, pg_sys::NoLock).next().is_some() {
         locks::relation_xact(table);
         let alter = plan.edit::<pg_sys::AlterTableStmt>();
         // The other commands may fill or validate rows during the same scan.
@@ -242,7 +235,7 @@ fn prepare_type_changes(plan: &mut Plan) {
             Some(Effect::Converts) => Change::Retyped,
             _ => return,
         };
-        real_parts(table, pg_sys::AccessExclusiveLock)
+        real_parts::of(table, pg_sys::AccessExclusiveLock)
             .filter(|part| !has_invalid_index(*part))
             .for_each(|part| table_changes::note(part, change.clone()));
     }
@@ -277,7 +270,7 @@ fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>)
         Some(true) => return Effect::Other,
         Some(false) => {}
     }
-    real_parts(table, pg_sys::AccessExclusiveLock).for_each(|part| table_changes::note(part, Change::Converted));
+    real_parts::of(table, pg_sys::AccessExclusiveLock).for_each(|part| table_changes::note(part, Change::Converted));
     // Unless PostgreSQL rewrites the table, the cold rows get the assignment cast. COALESCE makes it rewrite for any
     // other conversion. It would turn a literal into a text, but a literal causes a rewrite anyway.
     // SAFETY: each array has one type.
@@ -317,7 +310,7 @@ fn skip_validation<'a>(plan: &mut Plan<'a>, table: pg_sys::Oid) {
                 && [table, syntax::resolve(constraint.pktable())]
                     .into_iter()
                     .filter(|side| *side != pg_sys::InvalidOid)
-                    .any(|side| real_parts(side, pg_sys::NoLock).any(is_being_restored))
+                    .any(|side| real_parts::of(side, pg_sys::NoLock).any(is_being_restored))
         })
     };
     if foreign_keys(plan.utility().expect_kind()).next().is_some() {
