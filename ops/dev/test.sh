@@ -7,13 +7,14 @@ need_deps
 cd "$ROOT"
 
 report=$LOCAL/steps
-: >"$report"
+failures=$LOCAL/failed-steps
+: >"$report" >"$failures"
 step() { # NAME COMMAND…
     local name=$1 started=$SECONDS
     shift
     echo "=== $name"
     "$@" || {
-        echo "=== $name failed after $((SECONDS - started)) s" >&2
+        echo "=== $name failed after $((SECONDS - started)) s" | tee -a "$failures" >&2
         exit 1
     }
     printf '%6d s  %s\n' $((SECONDS - started)) "$name" >>"$report"
@@ -47,6 +48,8 @@ together() { # FUNCTION…
     (step "$1" "$1") || status=$?
     for run in "${runs[@]}"; do wait "$run" || status=$?; done
     for name in "${@:2}"; do cat "$LOCAL/$name.log"; done
+    # A reader of the output's end must learn which of the commands has failed.
+    cat "$failures" >&2
     return $status
 }
 

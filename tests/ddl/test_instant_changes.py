@@ -120,6 +120,16 @@ def test_columns_that_change_after_a_rollback_has_released_the_lock(t, change):
     t.agree(ROWS)
 
 
+@pytest.mark.parametrize("change", ["DROP code, ADD code text", "RENAME code TO label"])
+def test_a_rollback_does_not_matter_if_the_columns_changed_before_the_first_read(t, change):
+    with second_session(t) as old:
+        old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+        t.run(f"ALTER TABLE @ {change}")
+        old.execute(f"SAVEPOINT s; TABLE {t.name}; ROLLBACK TO s")
+        agree(old, t.name, ROWS)
+        old.execute("COMMIT")
+
+
 def test_a_transaction_may_roll_back_its_own_changes_of_columns(t):
     t.db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
     t.run("ALTER TABLE @ ADD first int DEFAULT 1", drains=False)

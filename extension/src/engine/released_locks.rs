@@ -5,6 +5,7 @@
 //! that were taken since. Another transaction could then drop a column and add one of the same name.
 
 use coldfront_core::{ident::TableRef, sqlstate};
+use pgrx::pg_sys::TransactionId;
 
 use super::transaction::Transaction;
 use crate::{
@@ -13,23 +14,34 @@ use crate::{
     pg::{catalog, handles::Snapshot, xact},
 };
 
+/// The columns of a table when the transaction first told the engine of it.
+pub struct KnownColumns {
+    table: TableRef,
+    /// The other transactions that had changed them by then, and that the transaction's snapshot does not see.
+    writers: Vec<TransactionId>,
+    /// Whether a rollback may have released the lock on the table since the columns were last compared.
+    pub may_be_outdated: bool,
+}
+
 impl Transaction {
     /// Fails with 40001 if the engine may know the table with other columns than PostgreSQL. The table is locked.
     pub fn refuse_changed_columns(&mut self, table: &TableRef) -> Result<()> {
-        let Some(verified) = self.verified_since_rollback.as_mut().filter(|_| xact::has_transaction_snapshot()) else {
-            return Ok(());
-        };
-        if verified.contains(table) {
+        let known = self.known_columns.iter_mut().find(|known| known.table == *table);
+        if !xact::has_transaction_snapshot() || known.as_ref().is_some_and(|known| !known.may_be_outdated) {
             return Ok(());
         }
         let reference = table.to_string();
         let Some(entry) = registry::entry(|entry| entry.iceberg_table == reference) else { return Ok(()) };
-        let is_missed = |writer| !xact::is_own(writer) && Snapshot::of_transaction(|it| it.misses(writer));
-        if catalog::writers_of_columns(entry.cold()).any(is_missed) {
-            let message = format!("coldfront: another transaction has changed the columns of {}", entry.relation());
-            return Err(Error::refused(sqlstate::SERIALIZATION_FAILURE, message, "Retry the transaction."));
+        let is_missed = |writer: &_| !xact::is_own(*writer) && Snapshot::of_transaction(|it| it.misses(*writer));
+        let writers: Vec<_> = catalog::writers_of_columns(entry.cold()).filter(is_missed).collect();
+        match known {
+            None => self.known_columns.push(KnownColumns { table: table.clone(), writers, may_be_outdated: false }),
+            Some(known) if writers.iter().all(|writer| known.writers.contains(writer)) => known.may_be_outdated = false,
+            Some(_) => {
+                let message = format!("coldfront: another transaction has changed the columns of {}", entry.relation());
+                return Err(Error::refused(sqlstate::SERIALIZATION_FAILURE, message, "Retry the transaction."));
+            }
         }
-        verified.push(table.clone());
         Ok(())
     }
 }

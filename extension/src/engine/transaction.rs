@@ -3,7 +3,7 @@
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
-use super::version::Version;
+use super::{released_locks::KnownColumns, version::Version};
 use crate::gucs;
 
 /// What the current transaction did in the engine.
@@ -37,9 +37,8 @@ pub struct Transaction {
     pub(super) heads: Vec<(TableRef, Option<i64>)>,
     /// The version in which each table is read, at REPEATABLE READ or SERIALIZABLE.
     pub(super) versions: Vec<(TableRef, Version)>,
-    /// The tables whose columns were found unchanged since the last rollback to a savepoint, or `None` if no rollback can
-    /// have released the lock on a table that the engine knows.
-    pub(super) verified_since_rollback: Option<Vec<TableRef>>,
+    /// The tables that the engine was told of, at REPEATABLE READ or SERIALIZABLE.
+    pub(super) known_columns: Vec<KnownColumns>,
     /// Whether the engine was lost while it held writes or the snapshot of this transaction.
     pub(super) is_doomed: bool,
     /// The highest number of an input that the engine was asked to write to data files while it arrives.
@@ -220,7 +219,7 @@ impl Transaction {
     /// Forgets the drains of an aborted subtransaction. Its children have higher IDs.
     pub fn abort_subxact(&mut self, id: u32) {
         self.drains.retain(|drain| drain.subxact < id);
-        self.verified_since_rollback = self.is_touched().then(Vec::new);
+        self.known_columns.iter_mut().for_each(|known| known.may_be_outdated = true);
     }
 
     pub fn holds_lock(&self, table: &TableRef) -> bool {
