@@ -18,11 +18,13 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
 
+import buckets  # noqa: E402
 import fresh_cluster  # noqa: E402
 import long_cases  # noqa: E402
 import server_kinds  # noqa: E402
 import versions  # noqa: E402
 from archive import Archiver  # noqa: E402
+from bare import Bare  # noqa: E402
 from compact import Compactor  # noqa: E402
 from gate import Gate  # noqa: E402
 from stack import LOCAL, Postgres, Stack  # noqa: E402
@@ -131,6 +133,24 @@ def own_stack(request):
     made = Stack(SCRATCH / f"{file.__name__}-{os.getpid()}", settings=settings)
     fresh_cluster.init(made.pg)
     with made:
+        yield made
+        made.keep = request.session.testsfailed > failed
+
+
+@pytest.fixture(scope="module")
+def bucket_store(tmp_path_factory):
+    """MinIO, for the files that tests offload."""
+    with buckets.running_store(tmp_path_factory.mktemp("minio")) as made:
+        yield made
+
+
+@pytest.fixture
+def keyed_site(request, bucket_store):
+    """A new server with the default warehouse, and with a key for `bucket_store` that cannot delete."""
+    failed = request.session.testsfailed
+    with Bare(SCRATCH / f"offload{next(_numbers)}-{os.getpid()}", **getattr(request.module, "SITE_SETTINGS", {})) as made:
+        with made.connect() as db:
+            bucket_store.give_key(db)
         yield made
         made.keep = request.session.testsfailed > failed
 

@@ -1,5 +1,9 @@
 //! `auto` performs the tasks that `coldfront._due_maintenance()` lists. The server's maintenance worker starts it.
 
+use std::process::ExitCode;
+
+use coldfront_program::error::EXIT_FAILED;
+
 use crate::cli::{PolicyArgs, Task};
 use crate::db::During;
 use crate::error::Result;
@@ -29,4 +33,16 @@ pub async fn run(settings: &Settings) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Performs the task `offload` on the tables whose policy has changed since its last run.
+pub async fn offload(settings: &Settings) -> Result<ExitCode> {
+    let mut session = Session::open(settings).await?;
+    let query =
+        sqlx::query_scalar("SELECT coldfront._tables_to_offload(NULL)").fetch_all(&mut session.connection).await;
+    let (due, mut has_failed): (Vec<String>, _) = (query.during("looking for changed policies")?, false);
+    for relation in session.relations().await?.iter().filter(|relation| due.contains(&relation.reference)) {
+        has_failed |= !session.table(relation, &[Task::Offload], &PolicyArgs::default(), false).await?;
+    }
+    Ok(if has_failed { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 
+use crate::offload::expire_bucket::ExpireBucket;
 use crate::verify::cli::{Discard, Verify};
 
 const EXAMPLES: &str = "\
@@ -16,6 +17,7 @@ Examples:
   coldfront-compactor --config /etc/coldfront/coldfront.toml serve
   coldfront-compactor status
   coldfront-compactor verify --checksums
+  coldfront-compactor expire-bucket --oldest-backup 2026-12-01 --dry-run
 
 Exit codes:
   0  success, even if a table was skipped because another compactor is processing it
@@ -62,6 +64,11 @@ pub enum Command {
     DiscardFile(Discard),
     /// Remove a table's deleted rows from all its files, snapshots, indexes and caches
     Erase(Erase),
+    /// Remove the offloaded objects that no server and no retained backup needs
+    ExpireBucket(ExpireBucket),
+    /// Apply the offload policies that have changed; only coldfront.offload() starts this command
+    #[command(hide = true)]
+    Offload,
     /// Run each task on its schedule
     Serve,
     /// Run the tasks that are due; only the server starts this command
@@ -83,11 +90,14 @@ pub enum Task {
     Metadata,
     /// Remove unreferenced objects under the table's location
     Orphans,
+    /// Move files to where coldfront.offload() wants them, and publish the table
+    Offload,
 }
 
 impl Task {
     /// All tasks in execution order. Each one creates work for those that follow.
-    pub const ALL: [Self; 5] = [Self::Compact, Self::RewriteManifests, Self::Expire, Self::Metadata, Self::Orphans];
+    pub const ALL: [Self; 6] =
+        [Self::Compact, Self::RewriteManifests, Self::Expire, Self::Metadata, Self::Orphans, Self::Offload];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -96,6 +106,7 @@ impl Task {
             Self::Expire => "expire",
             Self::Metadata => "metadata",
             Self::Orphans => "orphans",
+            Self::Offload => "offload",
         }
     }
 }

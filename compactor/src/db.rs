@@ -23,9 +23,13 @@ SELECT v.schema_name::text, v.table_name::text, v.iceberg_table, coalesce(c.enab
        EXISTS (SELECT FROM pg_index JOIN pg_class AS t ON t.oid = indrelid JOIN pg_namespace AS n ON n.oid = t.relnamespace
                 WHERE (n.nspname, t.relname) = (v.schema_name, v.table_name)
                    OR (n.nspname, t.relname) = ('coldfront_base', v.foreign_table)) AS is_indexed,
-       ARRAY(SELECT coldfront._pinned_snapshots(v.iceberg_table)) AS pins
+       ARRAY(SELECT coldfront._pinned_snapshots(v.iceberg_table)) AS pins,
+       o.revision IS NOT NULL AS has_offload_policy, CASE WHEN o.bucket IS NOT NULL THEN o.min_bytes END AS offloaded_bytes,
+       o.revision IS NOT NULL AND coldfront._offload_is_due(v) AS is_offload_due
   FROM coldfront.tiered_views AS v
   LEFT JOIN coldfront.maintenance_config AS c USING (schema_name, table_name)
+  LEFT JOIN LATERAL (SELECT * FROM coldfront._entry_policy(v.iceberg_table)
+                      WHERE EXISTS (SELECT FROM coldfront.offload_policy)) AS o ON true
  ORDER BY 1, 2";
 
 /// A relation with a cold part.
@@ -39,6 +43,8 @@ pub struct Relation {
     /// The UUID of the Iceberg table, once it is known.
     pub uuid: Option<String>,
     pub enabled: bool,
+    pub has_offload_policy: bool,
+    pub is_offload_due: bool,
     pub configured: Configured,
 }
 
@@ -69,7 +75,10 @@ fn relation(row: &PgRow) -> std::result::Result<Relation, sqlx::Error> {
         id: TableId { namespace: Vec::new(), name: String::new() },
         uuid: row.try_get("table_uuid")?,
         enabled: row.try_get("enabled")?,
+        has_offload_policy: row.try_get("has_offload_policy")?,
+        is_offload_due: row.try_get("is_offload_due")?,
         configured: Configured {
+            offloaded_bytes: bytes(row.try_get("offloaded_bytes")?),
             is_tiered_by_partitions: row.try_get("is_tiered_by_partitions")?,
             has_other_readers: row.try_get("has_other_readers")?,
             is_indexed: row.try_get("is_indexed")?,

@@ -17,6 +17,7 @@ mod manifests;
 mod metrics;
 mod names;
 mod neighbors;
+mod offload;
 mod old_metadata;
 mod orphans;
 mod policy;
@@ -58,6 +59,8 @@ fn main() -> ExitCode {
                 Command::Verify(args) => return verify::run(args, &settings).await,
                 Command::DiscardFile(args) => verify::discard::run(args, &settings).await?,
                 Command::Erase(args) => return Ok(Box::pin(erase::run(args, &settings)).await),
+                Command::Offload => return Box::pin(auto::offload(&settings)).await,
+                Command::ExpireBucket(args) => offload::expire_bucket::run(args, &settings).await?,
                 Command::Serve => serve::run(&settings).await?,
                 Command::Status => return status::run(&settings).await,
             }

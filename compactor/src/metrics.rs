@@ -14,6 +14,8 @@ pub const CONFLICTS_TOTAL: &str = "coldfront_compactor_conflicts_total";
 pub const SNAPSHOTS_EXPIRED_TOTAL: &str = "coldfront_compactor_snapshots_expired_total";
 pub const OBJECTS_REMOVED_TOTAL: &str = "coldfront_compactor_objects_removed_total";
 pub const BYTES_REMOVED_TOTAL: &str = "coldfront_compactor_bytes_removed_total";
+pub const FILES_MOVED_TOTAL: &str = "coldfront_compactor_files_moved_total";
+pub const BYTES_MOVED_TOTAL: &str = "coldfront_compactor_bytes_moved_total";
 pub const REQUESTS_TOTAL: &str = "coldfront_compactor_requests_total";
 pub const TASK_SECONDS: &str = "coldfront_compactor_task_seconds";
 
@@ -35,6 +37,8 @@ const COUNTERS: &[Described] = &[
     (SNAPSHOTS_EXPIRED_TOTAL, &["table", "task"], "Snapshots expired"),
     (OBJECTS_REMOVED_TOTAL, &["table", "task"], "Objects removed from the store"),
     (BYTES_REMOVED_TOTAL, &["table", "task"], "Bytes of the objects that the task `orphans` removed"),
+    (FILES_MOVED_TOTAL, &["table", "task"], "Files that the task `offload` moved to a bucket or back"),
+    (BYTES_MOVED_TOTAL, &["table", "task"], "Bytes of the files that the task `offload` moved"),
     (REQUESTS_TOTAL, &["table", "task"], "Requests to the catalog and the object store"),
 ];
 const HISTOGRAMS: &[Described] = &[(TASK_SECONDS, &["table", "task"], "Duration of a task, in seconds")];

@@ -14,6 +14,8 @@ use crate::error::{Error, Result};
 const TARGET_FILE_BYTES: u64 = 128 * 1024 * 1024;
 const MIN_INPUT_FILES: usize = 5;
 const DELETE_RATIO: f64 = 0.1;
+/// A bucket keeps each replaced file for as long as any backup needs it, so an offloaded file is rewritten later.
+const OFFLOADED_DELETE_RATIO: f64 = 0.5;
 const DELETE_FILES: usize = 5;
 const MANIFESTS_MAX: usize = 20;
 const SNAPSHOTS_MIN: usize = 1;
@@ -30,6 +32,8 @@ pub struct Configured {
     pub is_tiered_by_partitions: bool,
     pub has_other_readers: bool,
     pub is_indexed: bool,
+    /// The size from which files go to the table's bucket, if it has one.
+    pub offloaded_bytes: Option<u64>,
     pub target_file_bytes: Option<u64>,
     pub small_file_bytes: Option<u64>,
     pub min_input_files: Option<usize>,
@@ -42,14 +46,14 @@ pub struct Configured {
     pub orphan_age_s: Option<f64>,
     pub recovery_window_s: f64,
     pub pins: Vec<i64>,
-    /// The schedules in the order of [`Task::ALL`].
+    /// The schedules in the order of [`Task::ALL`]. The last task follows its policy instead.
     pub schedules: [Option<String>; 5],
 }
 
 impl Configured {
     pub fn schedule(&self, task: Task) -> Option<&str> {
         let at = Task::ALL.iter().position(|t| *t == task)?;
-        self.schedules[at].as_deref()
+        self.schedules.get(at)?.as_deref()
     }
 
     /// Splits the configured sort columns into those that exist and those that no longer do.
@@ -84,6 +88,8 @@ pub struct Policy {
     pub small_file_bytes: u64,
     pub min_input_files: usize,
     pub delete_ratio: f64,
+    /// Files of at least this size need [`OFFLOADED_DELETE_RATIO`] instead.
+    pub offloaded_bytes: Option<u64>,
     pub delete_files: usize,
     pub sort_by: Vec<String>,
     /// The sort order of the Iceberg table, which applies if `sort_by` is empty.
@@ -100,6 +106,15 @@ impl Policy {
     /// Returns the time of the oldest state that must be kept.
     pub fn horizon_ms(&self, now_ms: i64) -> i64 {
         now_ms.saturating_sub(i64::try_from(self.snapshot_age.as_millis()).unwrap_or(i64::MAX))
+    }
+
+    /// Returns the fraction of deleted rows from which a file of this size is rewritten.
+    pub fn delete_ratio_for(&self, bytes: u64) -> f64 {
+        if self.offloaded_bytes.is_some_and(|least| bytes >= least) {
+            OFFLOADED_DELETE_RATIO
+        } else {
+            self.delete_ratio
+        }
     }
 
     pub fn sorts(&self) -> bool {
@@ -146,18 +161,24 @@ impl Policy {
         let fills_columns = !(args.is_automatic || args.is_scheduled)
             || configured.has_other_readers
             || metadata.properties().contains_key(hidden::REQUEST_PROPERTY);
+        // An operator's run spares offloaded files too, unless its options ask for something else.
+        let has_options = args.small_file_bytes.or(args.target_file_bytes).is_some()
+            || args.min_input_files.or(args.delete_files).is_some();
+        let spares_bucket = configured.offloaded_bytes.is_some() && !has_options;
+        let delete_ratio = args.delete_ratio.or(configured.delete_ratio);
         Ok(Self {
+            offloaded_bytes: configured.offloaded_bytes.filter(|_| delete_ratio.is_none()),
             unwanted_columns: if fills_columns { BTreeSet::new() } else { hidden::field_ids(metadata) },
             is_indexed: configured.is_indexed,
-            limits_rewrites: args.is_automatic,
-            keeps_archived_files: args.is_automatic && is_tiered && !has_own_layout,
+            limits_rewrites: args.is_automatic || spares_bucket,
+            keeps_archived_files: ((args.is_automatic && is_tiered) || spares_bucket) && !has_own_layout,
             grows_archived_files: property(CREATED_PROPERTY)
                 .is_some_and(|ms| (now_ms() as f64 - ms as f64) / 1000.0 > configured.recovery_window_s),
             rewrites_up_to: args.rewrite_all.then(|| metadata.last_sequence_number()),
             target_file_bytes: target,
             small_file_bytes: small,
             min_input_files,
-            delete_ratio: args.delete_ratio.or(configured.delete_ratio).unwrap_or(DELETE_RATIO),
+            delete_ratio: delete_ratio.unwrap_or(DELETE_RATIO),
             delete_files: args.delete_files.or(configured.delete_files).unwrap_or(DELETE_FILES).max(1),
             table_order: write::table_order(metadata),
             sort_by: match args.sort_by.is_empty() {

@@ -24,7 +24,7 @@ use crate::lake;
 use crate::policy::Policy;
 use crate::settings::Settings;
 use crate::work::{Locations, Outcome, Work};
-use crate::{claim, clones, compact, db, expire, manifests, metrics, old_metadata, orphans, state};
+use crate::{claim, clones, compact, db, expire, manifests, metrics, offload, old_metadata, orphans, state};
 
 const RECORD: &str = "
 INSERT INTO coldfront.maintenance_run AS r
@@ -57,8 +57,12 @@ impl<'a> Session<'a> {
 
     /// Reloads the lake's settings and credentials.
     pub async fn renew(&mut self) -> Result<()> {
-        let lake = lake::settings::read(&mut self.connection).await?;
         self.locations = Locations::default();
+        self.follow_settings().await
+    }
+
+    async fn follow_settings(&mut self) -> Result<()> {
+        let lake = lake::settings::read(&mut self.connection).await?;
         if lake != self.lake {
             self.catalog = Arc::new(lake::catalog::open(&lake, &self.settings.connection)?);
             self.cache = Arc::default();
@@ -124,8 +128,10 @@ impl Session<'_> {
             }
             other => other?,
         }
+        // The table's files may have gone to a new bucket since this session was opened.
+        self.follow_settings().await?;
         let mut ok = true;
-        for task in tasks {
+        for task in tasks.iter().filter(|task| **task != Task::Offload || relation.has_offload_policy) {
             ok &= self.task(relation, *task, args, dry_run).await?;
         }
         claim::unlock_table(&mut self.connection, relation).await?;
@@ -232,6 +238,7 @@ async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task,
     match task {
         Task::Compact => compact::run(work, &policy, head).await,
         Task::RewriteManifests => manifests::run(work, &policy, head).await,
+        Task::Offload => offload::run(connection, work, head, args.is_automatic).await,
         _ if args.is_automatic && !history::is_managed(&head.metadata) => {
             Ok(Outcome::nothing("skipped because automatic expiry is not enabled for the table"))
         }

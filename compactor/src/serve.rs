@@ -157,6 +157,9 @@ impl<'a> Due<'a> {
 
     /// Returns whether a task has become due since the last check, and records this check.
     fn take(&mut self, relation: &Relation, task: Task, now: DateTime<Utc>) -> bool {
+        if task == Task::Offload {
+            return relation.is_offload_due;
+        }
         let from = self.last_checked.insert((relation.to_string(), task), now).unwrap_or(self.began);
         let text = relation.configured.schedule(task).or(of_task(&self.settings.schedule, task));
         let Some(text) = text.filter(|text| !text.is_empty()) else { return false };
@@ -179,5 +182,6 @@ fn of_task(schedule: &CompactorSchedule, task: Task) -> Option<&str> {
         Task::Expire => schedule.expire.as_deref(),
         Task::Metadata => schedule.metadata.as_deref(),
         Task::Orphans => schedule.orphans.as_deref(),
+        Task::Offload => None,
     }
 }

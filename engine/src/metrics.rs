@@ -230,6 +230,7 @@ const STATUS_GAUGES: &[Described] = &[
     ("coldfront_status_cold_rows", &["database", "table"], "Rows in Iceberg"),
     ("coldfront_status_hot_bytes", &["database", "table"], "Size in PostgreSQL, including indexes"),
     ("coldfront_status_cold_bytes", &["database", "table"], "Size of the data files and their indexes"),
+    ("coldfront_status_bucket_bytes", &["database", "table"], "Size of the data files that have been offloaded"),
     ("coldfront_status_saved_bytes", &["database", "table"], "Estimated saving against a heap table"),
     ("coldfront_status_state", &["database", "table", "state"], "1 for the current state of the table"),
     ("coldfront_status_unhealthy", &["database", "table"], "1 if the state is `failing`, `damaged` or `unreachable`"),

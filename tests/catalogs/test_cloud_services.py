@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 from archive import COLUMNS, Archiver, content, make
+from azurite import ACCOUNT
+from azurite import KEY as AZURE_KEY
 from bare import INSTALL, Bare
 from cloud import BEHIND_PROXY, KEY, KMS_KEY, MINIO, REGION, SECRET, WORKLOAD_TOKEN, Cloud, Stub, forward, proxy, running_cloud, store_error
 from compact import Compactor
@@ -20,8 +22,7 @@ from hosted_catalog import BigLake, Catalog, Glue, Polaris, S3Tables
 from probe import create, describe, fails
 from psycopg.types.json import Jsonb
 from stack import PG_HOME, wait_until
-from test_azure import ACCOUNT, azure  # noqa: F401
-from test_azure import KEY as AZURE_KEY
+from test_azure import azure  # noqa: F401
 from tls import tls_endpoint
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]

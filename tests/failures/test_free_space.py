@@ -143,15 +143,21 @@ def test_wal_that_a_slot_retains_counts_in_full(request):
         db.execute("CALL coldfront.untier_table('events')")
 
 
-def test_a_large_table_that_fills_most_of_its_disk(request):
+@pytest.mark.parametrize("place", ["disk", "bucket"])
+def test_a_large_table_that_fills_most_of_its_disk(request, place):
+    store = request.getfixturevalue("bucket_store") if place == "bucket" else None
     with site_of(request, 6000, max_wal_size="128MB") as site:
+        if store:
+            with site.bare.connect() as admin:
+                store.give_key(admin)
+                admin.execute("CALL coldfront.offload(%s)", [store.new_bucket()])
         db, told, digest = load(site, int(os.environ.get("SPACE_ROWS", 11_500_000)), PAYMENTS)
         size = value(db, "SELECT pg_total_relation_size('events')") / 0.7
         tier_in_little_room(site, db, told, digest, lambda _: (size, 0.15 * size))
         states = "SELECT count(*) FROM coldfront.index_status WHERE state = 'building'"
         wait_until("the indexes of the cold rows", lambda: value(db, states) == 0, 1200)
         print(f"the table had {0.7 * size / MB:.0f} MB, and the disk ends {site.disk.usage.used / size:.0%} full")
-        assert site.disk.usage.used <= 0.55 * size
+        assert site.disk.usage.used <= (0.4 if store else 0.55) * size
 
 
 def test_work_that_does_not_fit_waits_and_goes_on_later(request, tmp_path):

@@ -12,6 +12,7 @@ from decimal import Decimal
 from pathlib import Path
 from uuid import UUID
 
+import cloud
 import requests
 from exchange import SCHEMA, Filter, Lake
 from ports import free_port
@@ -100,6 +101,13 @@ def cluster(directory: Path, catalogs: dict[str, str], variables: dict[str, str]
 def running(directory: Path, lakes: dict[str, Lake]) -> AbstractContextManager[str]:
     """Starts a single node that can write to each lake."""
     return cluster(directory, {f"{name}.properties": _as_file(properties) for name, properties in _catalogs(lakes).items()}, {}, workers=0)
+
+
+def running_on_bucket(directory: Path, lakes: dict[str, Lake], endpoint: str) -> AbstractContextManager[str]:
+    """Starts a single node whose catalog `bucket` can register the tables in MinIO."""
+    store = {"s3.endpoint": endpoint, "s3.aws-access-key": cloud.KEY, "s3.aws-secret-key": cloud.SECRET, "s3.region": cloud.REGION}
+    properties = {**_catalogs(lakes)["embedded"], **store, "iceberg.jdbc-catalog.catalog-name": "other", "iceberg.register-table-procedure.enabled": "true"}
+    return cluster(directory, {"bucket.properties": _as_file(properties)}, {}, workers=0)
 
 
 class QueryError(AssertionError):

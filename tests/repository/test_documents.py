@@ -9,10 +9,12 @@ from __future__ import annotations
 import itertools
 import os
 import re
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 from bare import Bare
+from cloud import KEY, SECRET
 from conftest import SCRATCH
 from examples import Block, Terminal, blocks, examples, matches
 from mesh import Mesh
@@ -25,7 +27,7 @@ pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 README, GUIDES = REPO / "README.md", REPO / "docs/guides"
 ARCHIVER = REPO / "docs/operations/archiver.md"
 TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), ARCHIVER, REPO / "docs/operations/services.md", REPO / "docs/reference/pushdown.md"]
-WITH_OWN_TEST = {"README.md", "archiver.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "replica.md"}
+WITH_OWN_TEST = {"README.md", "archiver.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "offloading.md", "replica.md"}
 WITH_OWN_TEST |= {"containers.md", "kubernetes.md"}  # These belong to `make test-image` and `make test-guest`.
 SELF_CONTAINED = [
     example
@@ -87,7 +89,19 @@ def test_page(terminal, page):
     terminal.run([example for example in examples(page) if example not in elsewhere])
 
 
-def test_the_tutorial():
+def with_bucket(store) -> dict[str, str]:
+    """Returns the placeholders of a page that offloads to s3://bucket/cold."""
+    with suppress(store.cloud.s3.exceptions.BucketAlreadyOwnedByYou):
+        store.cloud.s3.create_bucket(Bucket="bucket")
+    return {"'access key', 'secret key'": f"'{KEY}', '{SECRET}'", "https://s3.example.com": store.url}
+
+
+def test_offloading(terminal, bucket_store):
+    terminal.placeholders = with_bucket(bucket_store)
+    terminal.run(examples(GUIDES / "offloading.md"))
+
+
+def test_the_tutorial(bucket_store):
     """Every block runs, and the page shows all that it prints. The server's first round of maintenance never comes."""
     settings = {"fsync": "off", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1h", "coldfront.engine_wait_ms": "60s"}
     with Bare(SCRATCH / f"tutorial-{os.getpid()}", **settings) as server:
@@ -97,7 +111,8 @@ def test_the_tutorial():
         with server.connect(dbname="shop") as db:
             db.execute("CREATE EXTENSION coldfront")
         sizes_and_estimates = r"\b\d+ [kM]B\b|about \d+ of its \d+|\d\d:\d\d:\d\d"
-        terminal = Terminal(server.pg, "shop", {"/tmp/": f"{server.run_dir}/"}, shows_notices=True, varying=sizes_and_estimates)
+        places = {"/tmp/": f"{server.run_dir}/", **with_bucket(bucket_store)}
+        terminal = Terminal(server.pg, "shop", places, shows_notices=True, varying=sizes_and_estimates)
         terminal.run(blocks(REPO / "docs/tutorial.md"))
 
 

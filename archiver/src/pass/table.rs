@@ -44,6 +44,7 @@ fn skipped(work: &Work<'_>) -> Outcome {
 }
 
 async fn perform(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<Outcome> {
+    coldfront_program::bucket_lists::renew(&mut work.connection).await?;
     if lifecycle.time_column.is_some() {
         return rows::run(work, lifecycle).await.map(|()| Outcome::Done);
     }

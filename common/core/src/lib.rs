@@ -29,6 +29,7 @@ pub mod landmark;
 pub mod lock_backoff;
 pub mod machine;
 pub mod numeric;
+pub mod offload;
 pub mod partition;
 pub mod plan_choice;
 pub mod quote;

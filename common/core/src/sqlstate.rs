@@ -5,6 +5,8 @@
 
 /// `query_canceled`
 pub const QUERY_CANCELED: &str = "57014";
+/// `operator_intervention`: an object has been archived, or its encryption key has been disabled.
+pub const OPERATOR_INTERVENTION: &str = "57000";
 /// `in_failed_sql_transaction`
 pub const IN_FAILED_SQL_TRANSACTION: &str = "25P02";
 /// `active_sql_transaction`

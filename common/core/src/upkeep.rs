@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::offload::{BucketRequest, Rule};
+
 /// How the path of a server's mark begins, below the location of a table in a REST catalog. The mark is named like a
 /// statistics file, because a table bucket rejects all paths that Iceberg does not use.
 pub const RUN_MARK_PREFIX: &str = "metadata/coldfront-run-";
@@ -19,6 +21,11 @@ pub enum Upkeep {
     ProbeTable { table: String },
     /// Fails unless the store of a table in a REST catalog accepts a new file.
     ProbeWrite { table: String },
+    /// Acts on a bucket to which files are offloaded.
+    Bucket { url: String, request: BucketRequest },
+    /// Returns the bytes of the current data files that are `offloaded`, that are `local`, and that are local although
+    /// `rule` has `selected` them.
+    Placement { table: String, metadata: String, rule: Option<Rule> },
     /// Returns the tables for which the session's transaction needs [`crate::write::Action::CopyOnWrite`].
     TablesToCopy,
     /// Returns the tables that the session's transaction has changed, renamed or dropped, without having created them.

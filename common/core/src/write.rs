@@ -158,6 +158,8 @@ pub struct Origin {
     /// The key column, if the rows belong to the cold tier of a table that is tiered by partitions. Such files are rarely
     /// written again, so they are sorted by that column and compressed well, however small they are.
     pub archived_by: Option<String>,
+    /// Set for the rows of an archive pass, whose files go to the table's bucket before they are logged.
+    pub offload: Option<crate::offload::Rule>,
 }
 
 /// The response to a [`Write`]. A truncated row does not count as deleted.

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use iceberg::spec::{DataFile, TableMetadata};
 use object_store::buffered::BufWriter;
 use tokio::io::AsyncWriteExt;
 
@@ -25,6 +26,11 @@ pub trait ObjectIo: Send + Sync {
 
     /// Deletes objects that were written but will not be committed. A missing object is not an error.
     async fn delete(&self, urls: &[String]) -> Result<()>;
+
+    /// Is told of each data file that a table writer has completed.
+    async fn completed(&self, _metadata: &TableMetadata, _file: &DataFile) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// An object that is being written. At most one of `finish` and `abort` is called, and nothing after it.

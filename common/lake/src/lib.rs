@@ -11,7 +11,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `commit` | building and rebasing snapshots |
-//! | `catalog`, `write`, `verify` | operations on either kind of catalog; the table writer; checks of a table's files |
+//! | `catalog`, `offload`, `write`, `verify` | operations on either kind of catalog; the bucket behind the default warehouse; the table writer; checks of a table's files |
 //! | `embedded` | the embedded catalog's file layout, relocation and ownership |
 //! | `rest`, `deletes`, `vectors` | the REST client; delete files; vector indexes |
 //! | `view`, `history` | the live files of a snapshot; history files |
@@ -33,6 +33,7 @@ pub mod manifest;
 pub mod metadata;
 pub mod nested;
 mod net;
+pub mod offload;
 pub mod order;
 pub mod parquet;
 pub mod partition_schema;

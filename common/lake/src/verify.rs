@@ -11,7 +11,6 @@ use coldfront_core::checksum::{self, Proof};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataContentType, DataFileFormat, ManifestEntry, Snapshot, TableMetadata};
-use object_store::ObjectStoreExt;
 
 use crate::deletes::positions;
 use crate::embedded::{self, Files};
@@ -65,6 +64,8 @@ pub struct Expected {
     pub rows: Option<u64>,
     /// The deletion vectors in the file, each of which has its own checksum.
     pub vectors: HashSet<Range<u64>>,
+    /// Whether this is a position delete file, whose rows have the paths of data files.
+    pub names_data_files: bool,
     /// Whether queries on the current snapshot need the file.
     pub is_current: bool,
     /// The table only remembers the file, which may have been removed.
@@ -74,7 +75,7 @@ pub struct Expected {
 impl Expected {
     pub fn small(path: &str, kind: Kind, is_current: bool) -> Self {
         let (path, vectors) = (path.to_owned(), HashSet::new());
-        Self { path, kind, bytes: None, rows: None, vectors, is_current, is_optional: false }
+        Self { path, kind, bytes: None, rows: None, vectors, names_data_files: false, is_current, is_optional: false }
     }
 
     /// Describes a data file or a delete file, without its deletion vectors.
@@ -83,6 +84,8 @@ impl Expected {
         Self {
             bytes: Some(entry.file_size_in_bytes()),
             rows: (entry.file_format() == DataFileFormat::Parquet).then(|| entry.record_count()),
+            names_data_files: entry.content_type() == DataContentType::PositionDeletes
+                && entry.data_file.content_offset().is_none(),
             ..Self::small(entry.file_path(), kind, is_current)
         }
     }
@@ -303,9 +306,7 @@ async fn check_file(stores: Arc<Stores>, file: Expected, depth: Depth) -> Result
     let differs = |unit, found: u64, expected: u64| {
         LakeError::damaged(&file.path, format!("it has {found} {unit} instead of {expected}"))
     };
-    let (store, path) = stores.locate(&file.path)?;
-    let failed = |error| LakeError::Store { action: "read", what: file.path.clone(), error };
-    let bytes = store.head(&path).await.map_err(failed)?.size;
+    let bytes = stores.head(&file.path).await?.size;
     if bytes != recorded {
         return Err(differs("bytes", bytes, recorded));
     }

@@ -3,6 +3,7 @@
 //!
 //! It is separate from `coldfront-core` because a PostgreSQL backend must not link any of it.
 
+pub mod bucket_lists;
 pub mod database;
 mod dsn;
 pub mod error;

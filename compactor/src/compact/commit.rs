@@ -13,22 +13,54 @@ use super::{Done, Ready, State};
 use crate::db::During;
 use crate::error::{Error, Result};
 use crate::evidence::rewrite::Proof;
-use crate::failpoint;
 use crate::work::Work;
+use crate::{failpoint, offload};
 
 /// Commits the rewrites in `ready` that are still valid, and discards the rest. Also removes dangling delete files.
-pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>, done: &mut Done) -> Result<()> {
+pub async fn round(work: &mut Work<'_>, state: &mut State, ready: Vec<Ready>, done: &mut Done) -> Result<()> {
     let mut connection = work.claims().await?;
     if let Err(error) = index_files(work, &mut connection, &ready).await {
         tracing::debug!(%error, "could not index the new files; leaving them to the first lookup");
     }
-    let mut proof = match read_evidence(work, state, &ready).await {
+    let proof = match read_evidence(work, state, &ready).await {
         Ok(proof) => proof,
         Err(error) => {
             discard(work, ready, done).await;
             return Err(error);
         }
     };
+    let (ready, outage) = offload_files(work, &mut connection, state, ready, done).await;
+    commit_proven(work, connection, state, ready, proof, done).await.and(outage)
+}
+
+/// Sends the large files to the table's bucket. If that fails, their rewrites are discarded, and the others go on.
+async fn offload_files(
+    work: &Work<'_>,
+    connection: &mut sqlx::PgConnection,
+    state: &State,
+    ready: Vec<Ready>,
+    done: &mut Done,
+) -> (Vec<Ready>, Result<()>) {
+    let Some(least) = work.relation.configured.offloaded_bytes else { return (ready, Ok(())) };
+    let (mut kept, mut outcome) = (Vec::new(), Ok(()));
+    for rewrite in ready {
+        let is_large = rewrite.files.iter().any(|file| file.file_size_in_bytes() >= least);
+        if is_large && outcome.is_ok() {
+            outcome = offload::send_new_files(connection, work, &state.head.metadata, &rewrite.files).await;
+        }
+        if is_large && outcome.is_err() { discard(work, vec![rewrite], done).await } else { kept.push(rewrite) }
+    }
+    (kept, outcome)
+}
+
+async fn commit_proven(
+    work: &mut Work<'_>,
+    mut connection: sqlx::PgConnection,
+    state: &mut State,
+    mut ready: Vec<Ready>,
+    mut proof: Proof,
+    done: &mut Done,
+) -> Result<()> {
     if let Err(error) = work.catalog.announce_files(&new_files(&ready)).await {
         tracing::debug!(%error, "could not log the new files; leaving that to the commit");
     }

@@ -101,7 +101,8 @@ fn has_too_many_deletes(input: &Input, policy: &Policy) -> bool {
     let files = applied.files() - mergeable;
     let is_justified = !policy.limits_rewrites || files as u64 >= input.file.bytes / BYTES_PER_DELETE_FILE;
     (files >= policy.delete_files && is_justified)
-        || (applied.rows > 0 && applied.rows as f64 >= policy.delete_ratio * input.file.records as f64)
+        || (applied.rows > 0
+            && applied.rows as f64 >= policy.delete_ratio_for(input.file.bytes) * input.file.records as f64)
 }
 
 /// Leaves out the largest files while they outweigh the rest.
@@ -196,6 +197,7 @@ mod tests {
             small_file_bytes: 75,
             min_input_files: 3,
             delete_ratio: 0.5,
+            offloaded_bytes: None,
             delete_files: 2,
             sort_by: Vec::new(),
             table_order: Vec::new(),

@@ -9,12 +9,14 @@ mod heaps;
 mod snapshots;
 mod waits;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use coldfront_core::frame::Failure;
 use coldfront_core::sqlstate;
+use coldfront_core::warehouse::stub_file::StubFile;
 use coldfront_lake::metadata::Loaded;
 use coldfront_program::output;
 use sqlx::PgConnection;
@@ -24,6 +26,7 @@ use crate::claim::Job;
 use crate::cli::{Erase, PolicyArgs, Task};
 use crate::db::{During, Relation};
 use crate::error::{Error, Result};
+use crate::offload;
 use crate::orphans::Referenced;
 use crate::policy::Policy;
 use crate::run::Session;
@@ -130,15 +133,26 @@ async fn erase_from_lake(
     target: &mut Target<'_>,
     notes: &mut Vec<String>,
 ) -> Result<()> {
+    let before = offloaded_objects(target).await?;
     snapshots::apply_deletes(connection, target).await?;
     let (after, given_up) = snapshots::keep_only_current(connection, target).await?;
     notes.push(given_up);
     files::remove_unreferenced(connection, target, &after).await?;
     notes.extend(checks::centroids(target, &after));
+    let left = Vec::from_iter(&before - &offloaded_objects(target).await?);
+    if !left.is_empty() {
+        let (name, urls) = (&target.name, left.join("\n"));
+        notes.push(format!("these objects keep earlier rows of {name} until expire-bucket removes them:\n{urls}"));
+    }
     let relation = target.work.relation;
     let forget = sqlx::query(FORGET_FAILURE).bind(&relation.schema).bind(&relation.table);
     forget.execute(connection).await.during(format!("recording the erasure of {relation}"))?;
     Ok(())
+}
+
+async fn offloaded_objects(target: &Target<'_>) -> Result<BTreeSet<String>> {
+    let files = offload::files_with_stubs(&target.work.load().await?.metadata)?;
+    Ok(files.iter().filter_map(|file| Some(StubFile::of(Path::new(file)).ok()??.url)).collect())
 }
 
 /// Records a failed check for `coldfront.check()`. It counts as a failure of the task `expire`, which an erasure includes.

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use coldfront_lake::metadata::{Loaded, writable};
 use coldfront_lake::verify::{self, Depth, Expected, Verdict};
-use coldfront_lake::{history, vectors};
+use coldfront_lake::{LakeError, history, vectors};
 use futures::{StreamExt, TryStreamExt};
 use sqlx::PgConnection;
 
@@ -62,8 +62,12 @@ pub async fn require_whole(work: &Work<'_>, head: &Loaded) -> Result<Whole> {
 pub async fn require_intact(work: &Work<'_>, files: Vec<Expected>, depth: Depth) -> Result<()> {
     let jobs = if depth == Depth::default() { CONCURRENCY } else { work.jobs };
     let mut verdicts = verify::check(work.catalog.stores(), files, depth, jobs);
-    while let Some(verdict) = verdicts.try_next().await? {
-        if let Verdict::Faulty(fault) = verdict {
+    while let Some(verdict) = verdicts.next().await {
+        // An archived object cannot be read, but it is not lost.
+        if depth == Depth::default() && verdict.as_ref().is_err_and(LakeError::is_archived) {
+            continue;
+        }
+        if let Verdict::Faulty(fault) = verdict? {
             let problem = format!("the current snapshot needs {}, which {}", fault.path, fault.problem);
             return Err(unproven(work, problem, DAMAGE_HINT));
         }

@@ -43,7 +43,11 @@ pub async fn read(connection: &mut PgConnection) -> Result<Lake, LakeSettingsErr
     };
     let mut lake = Lake { warehouse, catalog_uri, ..Lake::default() };
     if lake.is_embedded() && lake.has_directory() {
-        return Ok(lake);
+        let query = sqlx::query_scalar("SELECT url FROM coldfront.offload_bucket ORDER BY url");
+        lake.buckets = query.fetch_all(&mut *connection).await.during(doing)?;
+        if lake.buckets.is_empty() {
+            return Ok(lake);
+        }
     }
     let secrets: Vec<(String, String)> = sqlx::query_as("SELECT purpose, payload::text FROM coldfront.storage_secret")
         .fetch_all(connection)

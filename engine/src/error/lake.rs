@@ -10,8 +10,11 @@ use crate::findings;
 
 /// Precedes an encoded failure in the text of a DuckDB error.
 const MARKER: &str = "coldfront-failure:";
-const RESTORE_HINT: &str = "Restore the file from a backup, or from an earlier version of the object.";
+const RESTORE_HINT: &str = "Restore the file from a backup, or from an earlier version of the object. If this server \
+    was restored to a time before coldfront.recovery_window, recover it to a later one.";
 const REPAIR_HINT: &str = "Restore the file from a standby or a backup with coldfront.repair_file().";
+const OFFLOADED_HINT: &str = "Restore the object from an earlier version or a replica of the bucket, or the file with \
+    coldfront.repair_file().";
 const NO_CREDENTIALS_HINT: &str = "Set them in this database with coldfront.set_storage_secret.";
 
 /// Encodes a failure as the text of a DuckDB error. It is hexadecimal because DuckDB may quote and escape the text.
@@ -37,6 +40,10 @@ pub fn from_lake(error: &LakeError, lake: &Lake, stores: &Stores) -> Failure {
             let own = object_url::resolve(lake, what);
             if error.is_missing() {
                 findings::suspect(&own);
+                if let Ok(Some(stub)) = stores.stub_to_follow(&own) {
+                    let message = format!("file {own} has been offloaded to {}, which does not exist", stub.url);
+                    return Failure { detail: None, ..with_hint(sqlstate::IO_ERROR, message, OFFLOADED_HINT) };
+                }
             }
             from_store(cause, &own, &stores.describe(what), lake)
         }
@@ -65,6 +72,16 @@ pub fn from_lake(error: &LakeError, lake: &Lake, stores: &Stores) -> Failure {
             sqlstate::INVALID_AUTHORIZATION,
             error.to_string(),
             "Correct the account in the warehouse's location, or call coldfront.set_storage_secret_azure.",
+        ),
+        LakeError::Access(StoreError::UnnamedBucket { .. }) => with_hint(
+            sqlstate::NOT_IN_PREREQUISITE_STATE,
+            error.to_string(),
+            "Retry the transaction. If this database is a copy or a restored dump, pass that bucket to coldfront.offload().",
+        ),
+        LakeError::Access(StoreError::Unlisted(_)) => with_hint(
+            sqlstate::NOT_IN_PREREQUISITE_STATE,
+            error.to_string(),
+            "The work is repeated later. coldfront.check() says why the list cannot be written.",
         ),
         LakeError::Refused(message) => failure(sqlstate::FEATURE_NOT_SUPPORTED, message),
         _ => Failure { detail: std::error::Error::source(error).map(ToString::to_string), ..from_catalog(error) },
@@ -117,15 +134,31 @@ fn from_store(cause: &object_store::Error, url: &str, store: &str, lake: &Lake) 
         ErrorKind::Forbidden => (
             sqlstate::INSUFFICIENT_PRIVILEGE,
             format!("{store} does not allow this with the configured credentials"),
-            "Allow the storage credentials to read and write the warehouse.",
+            match lake.buckets.is_empty() {
+                true => "Allow the storage credentials to read and write the warehouse.",
+                false => "Allow the storage credentials to read, write and list the bucket.",
+            },
         ),
         ErrorKind::Unsigned => (
             sqlstate::INSUFFICIENT_PRIVILEGE,
             format!("the Iceberg catalog did not sign a request to {store}"),
             "Grant access to the table's data in the catalog, or call coldfront.set_storage_secret.",
         ),
+        ErrorKind::Archived => (
+            sqlstate::OPERATOR_INTERVENTION,
+            format!("object {url} is in an archive class, and cannot be read"),
+            "Restore the object, and change the lifecycle rule to a class that can be read at once.",
+        ),
+        ErrorKind::KeyDisabled => (
+            sqlstate::OPERATOR_INTERVENTION,
+            format!("{store} cannot use its encryption key for {url}"),
+            "Enable the key again, or cancel its deletion.",
+        ),
         ErrorKind::Busy => {
             (sqlstate::IO_ERROR, format!("{store} is overloaded or unavailable"), "The statement can be retried later.")
+        }
+        ErrorKind::NoBucket if !lake.buckets.is_empty() => {
+            (sqlstate::UNDEFINED_OBJECT, format!("{store} has no such bucket"), "Create the bucket, or check its URL.")
         }
         ErrorKind::NoBucket => (
             sqlstate::UNDEFINED_OBJECT,

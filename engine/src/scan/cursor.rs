@@ -136,7 +136,7 @@ impl Cursor {
                 execution.scan.io.counters.files_pruned.fetch_add(1, Relaxed);
                 continue;
             }
-            let task = (!storage::is_local(&file.url)).then(|| {
+            let task = (!storage::is_on_disk(&execution.scan.io.objects.stores.lake, &file.url)).then(|| {
                 execution.read_ahead.expect(position);
                 tokio::spawn(OpenFile::open(execution.clone(), position, file.clone()))
             });

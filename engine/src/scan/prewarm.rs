@@ -22,7 +22,8 @@ impl Scan {
     pub async fn prewarm(&self) -> Result<u64> {
         let cache = &self.io.objects.cache;
         let mut files = self.snapshot.data_files(&self.io, &Predicates::default()).await?;
-        let disk = if files.iter().all(|file| storage::is_local(&file.url)) { 0 } else { cache.disk.capacity().await };
+        let is_local = files.iter().all(|file| storage::is_on_disk(&self.io.objects.stores.lake, &file.url));
+        let disk = if is_local { 0 } else { cache.disk.capacity().await };
         // The rest of the cache is left for metadata and for its own overhead.
         let room = disk.max(cache.block_capacity()) / 4 * 3;
         files.sort_by_key(|file| Reverse(file.sequence_number));

@@ -8,8 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use coldfront_core::offload::Rule;
 use coldfront_lake::io::{ObjectIo, Upload};
+use coldfront_lake::offload::{self, transfer::Uploads};
 use coldfront_lake::{LakeError, Result};
+use iceberg::spec::{DataFile, TableMetadata};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use tokio::task::JoinSet;
@@ -25,6 +28,8 @@ pub struct StagedIo {
     pub staging: Arc<Staging>,
     pub table: TableIo,
     pub input: Option<u64>,
+    /// The data files that this rule selects go to its bucket as soon as they are complete.
+    pub offload: Option<Rule>,
 }
 
 impl StagedIo {
@@ -58,6 +63,14 @@ impl ObjectIo for StagedIo {
     /// The rollback that follows a failure removes the files, so an outage does not delay the error.
     async fn delete(&self, _: &[String]) -> Result<()> {
         Ok(())
+    }
+
+    async fn completed(&self, metadata: &TableMetadata, file: &DataFile) -> Result<()> {
+        let Some(rule) = self.offload.as_ref().filter(|rule| offload::is_selected(rule, metadata, file)) else {
+            return Ok(());
+        };
+        let uploads = Uploads::begin(&self.table.objects.stores, rule)?;
+        uploads.replace_new_file(file.file_path(), file.file_size_in_bytes()).await
     }
 }
 

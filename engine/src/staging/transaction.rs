@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coldfront_core::ident::TableRef;
+use coldfront_core::offload::Rule;
 use coldfront_lake::io::ObjectIo;
 use coldfront_lake::{LakeError, Result};
 use futures::TryStreamExt;
@@ -94,8 +95,19 @@ impl Staging {
 
     /// Returns I/O for a table that journals each file before writing it, and holds manifests in memory.
     pub fn io(self: &Arc<Self>, table: &TableRef, metadata: &TableMetadata, input: Option<u64>) -> Arc<dyn ObjectIo> {
+        self.offloading_io(table, metadata, input, None)
+    }
+
+    /// Like [`Self::io`], but the data files that a rule selects are replaced with stub files.
+    pub fn offloading_io(
+        self: &Arc<Self>,
+        table: &TableRef,
+        metadata: &TableMetadata,
+        input: Option<u64>,
+        offload: Option<Rule>,
+    ) -> Arc<dyn ObjectIo> {
         self.mention_table(table, metadata);
-        Arc::new(StagedIo { staging: self.clone(), table: self.instance.objects.table(metadata), input })
+        Arc::new(StagedIo { staging: self.clone(), table: self.instance.objects.table(metadata), input, offload })
     }
 
     /// Journals a table that may get files, unless it is known. Recovery loads it to obtain vended credentials.
@@ -170,7 +182,7 @@ impl Staging {
     /// Writes those of a table's files that exist only in memory to the store.
     pub async fn store_held(self: &Arc<Self>, metadata: &TableMetadata, urls: &[String]) -> Result<()> {
         let objects = &self.instance.objects;
-        let io = StagedIo { staging: self.clone(), table: objects.table(metadata), input: None };
+        let io = StagedIo { staging: self.clone(), table: objects.table(metadata), input: None, offload: None };
         let held = futures::stream::iter(urls.iter().filter_map(|url| Some(Ok((url, objects.held(url)?)))));
         held.try_for_each_concurrent(CONCURRENT_UPLOADS, |(url, bytes)| io.store(url, bytes)).await
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use coldfront_core::checksum::seal;
 use coldfront_core::files::{SCHEMES, WILDCARDS};
 use coldfront_core::sqlstate;
+use coldfront_core::warehouse::stub_file;
 use coldfront_lake::LakeError;
 use coldfront_lake::io::{ObjectIo, Upload};
 use coldfront_lake::store::{self, ErrorKind};
@@ -53,6 +54,7 @@ impl FileSystem for LakeFileSystem {
             Some(path) if path.starts_with(&self.spill_dir) => Route::DuckDb,
             Some(_) if is_manifest(url) && !url.contains(WILDCARDS) => Route::Rust,
             Some(_) if self.objects.held(url).is_some() => Route::Rust,
+            Some(path) if stub_file::exists_for(path) => Route::Rust,
             Some(_) => Route::Observed,
             None if !url.split_once("://").is_some_and(|(scheme, _)| SCHEMES.contains(&scheme)) => Route::DuckDb,
             None if self.objects.held(url).is_some() || self.objects.table_at(url).is_some() => Route::Rust,
@@ -187,8 +189,7 @@ struct Uncached {
 impl Uncached {
     /// Reads the beginning instead of sending HEAD, whose response would not say why it failed.
     async fn open(objects: Arc<Objects>, url: &str) -> coldfront_lake::Result<Self> {
-        let (client, path) = objects.stores.locate(url)?;
-        let first = async {
+        let first = objects.stores.read(url, |client, path| async move {
             match client.get_opts(&path, GetOptions::new().with_range(Some(0..BUFFER_BYTES))).await {
                 Ok(response) => Ok((response.meta.clone(), response.bytes().await?)),
                 // An empty object has no range.
@@ -197,9 +198,8 @@ impl Uncached {
                 }
                 Err(cause) => Err(cause),
             }
-        };
-        let (meta, bytes) =
-            first.await.map_err(|error| LakeError::Store { action: "read", what: url.into(), error })?;
+        });
+        let (meta, bytes) = first.await?;
         Ok(Self { objects, url: url.to_owned(), meta, buffer: Mutex::new((0, bytes)) })
     }
 }

@@ -145,7 +145,7 @@ impl Object {
         if let Some(metadata) = decode(&tail) {
             footer.describe(&metadata, size);
         }
-        if footer.pieces.is_some() && !self.is_local() {
+        if footer.pieces.is_some() {
             footer.visits.resize_with(size.div_ceil(BLOCK_BYTES) as usize, AtomicU8::default);
         }
         let bytes = footer.columns.len() * (64 + footer.row_groups.len() * (size_of::<Chunk>() + 32));

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use coldfront_core::frame::Lake;
-use coldfront_core::warehouse;
+use coldfront_core::warehouse::{self, stub_file};
 use coldfront_lake::store::object_url;
 use coldfront_lake::{LakeError, Result};
 
@@ -19,6 +19,12 @@ pub fn path(url: &str) -> Option<&Path> {
 
 pub fn is_local(url: &str) -> bool {
     path(url).is_some()
+}
+
+/// Whether the bytes of a file of a table are on this machine, and not in a store or in a bucket behind the warehouse.
+pub fn is_on_disk(lake: &Lake, url: &str) -> bool {
+    is_local(url)
+        && (lake.buckets.is_empty() || !path(&object_url::resolve(lake, url)).is_some_and(stub_file::is_offloaded))
 }
 
 /// Reads a range, or the part of it that the file has.
@@ -68,13 +74,19 @@ pub fn confine(lake: &Lake, url: &str) -> Result<()> {
 fn is_inside(url: &str, warehouse: &str) -> Result<bool> {
     Ok(match path(url) {
         // A symbolic link may lead out of the warehouse.
-        Some(path) => match path.canonicalize() {
+        Some(path) => match real_path(path) {
             Ok(real) => Path::new(warehouse).canonicalize().is_ok_and(|root| real.starts_with(root)),
             Err(cause) if path.starts_with(warehouse) => return Err(unreadable(url, cause)),
             Err(_) => false,
         },
         None => object_url::below(url, warehouse).is_some(),
     })
+}
+
+/// An offloaded file is where its stub file is. The file is tried twice, because it may be returning just now.
+fn real_path(path: &Path) -> io::Result<PathBuf> {
+    let of_stub = |error| stub_file::path_for(path).ok_or(error)?.canonicalize();
+    path.canonicalize().or_else(of_stub).or_else(|_| path.canonicalize())
 }
 
 fn unreadable(url: &str, cause: io::Error) -> LakeError {

@@ -27,7 +27,7 @@ use crate::duckdb::file_system::Caller;
 use crate::error;
 pub use file_system::{LakeFileSystem, WriteObserver};
 pub use footer::{Chunk, Footer, RowGroup};
-pub use local::{is_local, path as local_path};
+pub use local::{is_local, is_on_disk, path as local_path};
 pub use object::{Object, REQUEST_BLOCKS, blocks_of};
 pub use table_io::{Counters, TableIo};
 
@@ -69,7 +69,11 @@ impl Objects {
     }
 
     /// The estimate falls faster than it rises, because a read also seems slow if its thread was busy or had to retry.
-    fn note_latency(&self, elapsed: Duration) {
+    fn note_latency(&self, elapsed: Duration, is_local: bool) {
+        // With a bucket, the small files on the disk say nothing about the large ones.
+        if is_local && !self.lake.buckets.is_empty() {
+            return;
+        }
         let (old, new) = (self.latency_us(), elapsed.as_micros() as u64);
         self.latency_us.store(if old == 0 { new } else { old.midpoint(new).min(old + old / 8 + 1) }, Relaxed);
     }

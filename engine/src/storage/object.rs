@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -35,15 +35,24 @@ pub struct Object {
     counted: Mutex<RoaringTreemap>,
     /// Resolving a path takes longer than reading a page, so a statement does it once for each file.
     is_confined: AtomicBool,
+    /// This only decides how the file is read and cached, so it need not notice that the file has moved.
+    is_local: OnceLock<bool>,
 }
 
 impl Object {
     pub(super) fn new(io: TableIo, url: Arc<str>) -> Self {
-        Self { key: io.key.child(&*url), url, io, counted: Mutex::default(), is_confined: false.into() }
+        Self {
+            key: io.key.child(&*url),
+            url,
+            io,
+            counted: Mutex::default(),
+            is_confined: false.into(),
+            is_local: OnceLock::new(),
+        }
     }
 
     pub fn is_local(&self) -> bool {
-        local::is_local(&self.url)
+        *self.is_local.get_or_init(|| local::is_on_disk(&self.io.objects.lake, &self.url))
     }
 
     pub(super) fn cache(&self) -> &Cache {
@@ -250,10 +259,16 @@ impl Object {
     pub(super) async fn request(&self, range: Option<Range<u64>>) -> Result<Bytes> {
         let (url, stores) = (self.confined_url()?, &self.io.objects.stores);
         self.measured(async {
-            match (local::path(&url), range) {
-                (Some(path), range) => local::read(&url, path, range.unwrap_or(0..u64::MAX)),
-                (None, Some(range)) => stores.get_range(&self.url, range).await,
-                (None, None) => stores.get(&self.url).await,
+            if let Some(path) = local::path(&url).filter(|_| self.is_local()) {
+                match local::read(&url, path, range.clone().unwrap_or(0..u64::MAX)) {
+                    // The file may have been offloaded just now.
+                    Err(error) if error.is_missing() => {}
+                    read => return read,
+                }
+            }
+            match range {
+                Some(range) => stores.get_range(&url, range).await,
+                None => stores.get(&url).await,
             }
         })
         .await
@@ -266,8 +281,10 @@ impl Object {
             Some(file) => file,
             None => {
                 let url = self.confined_url()?;
-                let Some(path) = local::path(&url) else { return self.request(Some(range)).await };
-                let file = Arc::new(local::open(&url, path)?);
+                let file = match local::path(&url).filter(|_| self.is_local()).map(|path| local::open(&url, path)) {
+                    Some(Ok(file)) => Arc::new(file),
+                    _ => return self.request(Some(range)).await,
+                };
                 objects.open_files.keep(self.key, &file, &objects.runtime);
                 file
             }
@@ -281,7 +298,7 @@ impl Object {
         let began = Instant::now();
         let bytes = request.await?;
         if bytes.len() as u64 <= 2 * BLOCK_BYTES {
-            self.io.objects.note_latency(began.elapsed());
+            self.io.objects.note_latency(began.elapsed(), self.is_local());
         }
         counter!(names::STORE_READ_BYTES).increment(bytes.len() as u64);
         counter!(names::CACHE_MISSES).increment((bytes.len() as u64).div_ceil(BLOCK_BYTES));

@@ -116,7 +116,9 @@ impl LakeTransaction {
         options.cluster_by =
             origin.archived_by.as_ref().and_then(|key| Some(columns::field_of(&metadata.full_schema(), key)?.id));
         options.archival = options.cluster_by.is_some();
-        let writer = TableWriter::new(self.staging.io(table, &metadata, input), metadata.clone(), options);
+        let rule = origin.offload.clone().filter(|rule| self.instance.lake.buckets.contains(&rule.bucket));
+        let io = self.staging.offloading_io(table, &metadata, input, rule);
+        let writer = TableWriter::new(io, metadata.clone(), options);
         Ok(DataWriter { writer: writer.map_err(|error| objects.failure(&error))?, objects, metadata, columns })
     }
 

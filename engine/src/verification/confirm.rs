@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coldfront_core::upkeep::VerifiedTable;
+use coldfront_core::warehouse::stub_file;
 use coldfront_lake::store::Stores;
 use coldfront_lake::verify::{self, Depth, Fault, Inventory, Verdict};
 use coldfront_lake::{LakeError, Result};
 use coldfront_telemetry::reported::{self, Sample};
 use iceberg::spec::TableMetadata;
-use object_store::ObjectStoreExt;
 use serde_json::{Value, json};
 
 use super::Verifier;
@@ -198,16 +198,17 @@ impl Verifier<'_> {
     /// Returns a value that changes whenever the file is written. A copy can preserve the time of the last modification,
     /// but not that of the inode.
     async fn version(&self, url: &str) -> Option<String> {
-        if let Some(path) = local_path(url) {
-            return match path.metadata() {
+        let stores = self.lake.catalog().stores();
+        if let Some(path) = local_path(url).filter(|_| !matches!(stores.stub_to_follow(url), Ok(Some(_)))) {
+            let of_stub = |error| stub_file::path_for(path).ok_or(error)?.metadata();
+            return match path.metadata().or_else(of_stub) {
                 Ok(file) => Some(format!("{} {} {}.{}", file.ino(), file.len(), file.ctime(), file.ctime_nsec())),
                 Err(error) => (error.kind() == std::io::ErrorKind::NotFound).then(|| MISSING.to_owned()),
             };
         }
-        let (store, path) = self.lake.catalog().stores().locate(url).ok()?;
-        match store.head(&path).await {
+        match stores.head(url).await {
             Ok(object) => Some(format!("{} {:?}", object.last_modified, object.e_tag)),
-            Err(error) => matches!(error, object_store::Error::NotFound { .. }).then(|| MISSING.to_owned()),
+            Err(error) => error.is_missing().then(|| MISSING.to_owned()),
         }
     }
 }

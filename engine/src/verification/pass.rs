@@ -101,6 +101,8 @@ impl Verifier<'_> {
         let (read, mut files): (Vec<_>, Vec<_>) = inventory.files.into_iter().partition(is_read);
         *cost += FILE_COST * read.len() as u64;
         files.retain(|file| file.path.as_str() > after && self.is_in_warehouse(&file.path));
+        // A bucket keeps its own checksums, so only the stub file of an offloaded file is read.
+        files.retain(|file| !matches!(stores.stub_to_follow(&file.path), Ok(Some(_))));
         files.sort_unstable_by(|a, b| b.path.cmp(&a.path));
         files
     }

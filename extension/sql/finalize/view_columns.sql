@@ -11,6 +11,26 @@ COMMENT ON COLUMN coldfront.status.cold_size IS
     'The current data files, and the indexes on them that this server has built';
 COMMENT ON COLUMN coldfront.status.saved IS 'The space that all rows would take in a heap table, less the two sizes';
 COMMENT ON COLUMN coldfront.status.state IS '"ok", or one word for what is happening or wrong';
+COMMENT ON COLUMN coldfront.status.in_bucket IS 'The part of "cold_size" that has been offloaded';
+
+COMMENT ON COLUMN coldfront.offload_status.relation IS 'The table, or a partition that is tiered by rows';
+COMMENT ON COLUMN coldfront.offload_status.bucket IS 'Where its files belong, or NULL for the disk';
+COMMENT ON COLUMN coldfront.offload_status.older_than IS 'The age that all rows of a file must have';
+COMMENT ON COLUMN coldfront.offload_status.publish IS 'How often a snapshot is published';
+COMMENT ON COLUMN coldfront.offload_status.local_bytes IS 'The current data files that are on the disk';
+COMMENT ON COLUMN coldfront.offload_status.bucket_bytes IS 'The current data files that are in a bucket';
+COMMENT ON COLUMN coldfront.offload_status.published_location IS 'The location to give other engines';
+COMMENT ON COLUMN coldfront.offload_status.published_at IS 'When a new snapshot was last published';
+COMMENT ON COLUMN coldfront.offload_status.trouble IS 'Why files do not move or the table is not published, or NULL';
+
+COMMENT ON COLUMN coldfront.buckets.url IS 'The bucket and the path in it';
+COMMENT ON COLUMN coldfront.buckets.server IS 'The name of this server''s lists';
+COMMENT ON COLUMN coldfront.buckets.listed_at IS 'When it last left a list, which it does daily';
+COMMENT ON COLUMN coldfront.buckets.used_bytes IS 'The objects that this server needs';
+COMMENT ON COLUMN coldfront.buckets.unused_bytes IS
+    'The other objects, which can be reclaimed unless a backup or another server needs them';
+COMMENT ON COLUMN coldfront.buckets.expired_at IS 'When expire-bucket last ran';
+COMMENT ON COLUMN coldfront.buckets.trouble IS 'Why the last list could not be written, or NULL';
 
 COMMENT ON COLUMN coldfront.tiering_progress.schema_name IS 'The schema of the table';
 COMMENT ON COLUMN coldfront.tiering_progress.table_name IS 'The name of the table';

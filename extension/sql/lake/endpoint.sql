@@ -166,16 +166,45 @@ BEGIN
 END
 $$;
 
+-- Returns a table's metadata file and what other engines may see of it, or raises an error if they would read wrong
+-- rows. The caller has locked the table.
+CREATE OR REPLACE FUNCTION coldfront._state_for_readers(p_entry coldfront.tiered_views, p_shows_history boolean,
+                                                        OUT location text, OUT metadata jsonb)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table     regclass := coldfront._view_of(p_entry);
+    v_is_tiered boolean := coldfront._kind(p_entry) IN ('by_rows', 'by_partitions');
+BEGIN
+    -- The checks read the newest state, so they are repeated if a commit has replaced the one that is to be returned.
+    LOOP
+        location := coldfront._metadata_location(p_entry.iceberg_table);
+        EXIT WHEN location IS NULL OR NOT (v_is_tiered OR coldfront._may_have_pending_defaults(p_entry));
+        PERFORM coldfront._refuse_pending_defaults(p_entry, NULL);
+        PERFORM coldfront._refuse_rows_beyond_cutoff(p_entry) WHERE v_is_tiered;
+        EXIT WHEN location = coldfront._metadata_location(p_entry.iceberg_table);
+    END LOOP;
+    IF location IS NOT NULL THEN
+        metadata := coldfront._upkeep(jsonb_build_object('task', 'read_metadata', 'metadata', location));
+    END IF;
+    IF metadata IS NULL OR metadata ->> 'table-uuid' <> p_entry.table_uuid THEN
+        RAISE EXCEPTION 'coldfront: the embedded catalog does not have the Iceberg table of %', v_table
+            USING ERRCODE = '55000', HINT = 'An administrator can find the cause with coldfront.check().';
+    END IF;
+    metadata := coldfront._shown_metadata(metadata,
+        CASE WHEN coldfront._hides_lake(v_table) THEN 'none'
+             -- Older snapshots have deleted rows. Those of a tiered table are not states that it has ever had.
+             WHEN v_is_tiered OR NOT p_shows_history THEN 'current'
+             ELSE 'all' END);
+END
+$$;
+
 -- Returns the LoadTableResult of Iceberg's REST specification, or NULL unless the client may read such a table.
 CREATE OR REPLACE FUNCTION coldfront._endpoint_load(p_schema text, p_table text) RETURNS jsonb
     LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_role      oid := coldfront._endpoint_role();
-    v_entry     coldfront.tiered_views;
-    v_table     regclass;
-    v_is_tiered boolean;
-    v_location  text;
-    v_metadata  jsonb;
+    v_role  oid := coldfront._endpoint_role();
+    v_entry coldfront.tiered_views;
+    v_table regclass;
 BEGIN
     -- Only a reader may wait for the lock, which keeps the tiers in place. The wait can change what the name means.
     LOOP
@@ -187,29 +216,9 @@ BEGIN
         v_table := coldfront._view_of(v_entry);
         PERFORM coldfront._share_relation(v_table);
     END LOOP;
-    v_is_tiered := coldfront._kind(v_entry) IN ('by_rows', 'by_partitions');
-    -- The checks read the newest state, so they are repeated if a commit has replaced the one that is to be returned.
-    LOOP
-        v_location := coldfront._metadata_location(v_entry.iceberg_table);
-        EXIT WHEN v_location IS NULL OR NOT (v_is_tiered OR coldfront._may_have_pending_defaults(v_entry));
-        PERFORM coldfront._refuse_pending_defaults(v_entry, NULL);
-        PERFORM coldfront._refuse_rows_beyond_cutoff(v_entry) WHERE v_is_tiered;
-        EXIT WHEN v_location = coldfront._metadata_location(v_entry.iceberg_table);
-    END LOOP;
-    IF v_location IS NOT NULL THEN
-        v_metadata := coldfront._upkeep(jsonb_build_object('task', 'read_metadata', 'metadata', v_location));
-    END IF;
-    IF v_metadata IS NULL OR v_metadata ->> 'table-uuid' <> v_entry.table_uuid THEN
-        RAISE EXCEPTION 'coldfront: the embedded catalog does not have the Iceberg table of %', v_table
-            USING ERRCODE = '55000', HINT = 'An administrator can find the cause with coldfront.check().';
-    END IF;
-    RETURN jsonb_build_object(
-        'metadata-location', v_location,
-        'config', '{}'::jsonb,
-        'metadata', coldfront._shown_metadata(v_metadata,
-            CASE WHEN coldfront._hides_lake(v_table) THEN 'none'
-                 -- Older snapshots have deleted rows. Those of a tiered table are not states that it has ever had.
-                 WHEN v_is_tiered OR NOT coldfront._may_time_travel(v_role, v_table) THEN 'current'
-                 ELSE 'all' END));
+    RETURN coalesce(coldfront._published_state(v_entry),
+                    (SELECT jsonb_build_object('metadata-location', location, 'config', '{}'::jsonb,
+                                               'metadata', metadata)
+                       FROM coldfront._state_for_readers(v_entry, coldfront._may_time_travel(v_role, v_table))));
 END
 $$;

@@ -129,14 +129,30 @@ CREATE OR REPLACE FUNCTION coldfront._write_marks(p_owner text, p_marks jsonb, p
              ORDER BY key = coldfront._run_id() DESC, (value ->> 'written_at')::timestamptz DESC LIMIT 32) AS recent;
 $$;
 
+-- Records for check() why this run's mark is missing, or with NULL that it has been written.
+CREATE OR REPLACE FUNCTION coldfront._note_mark_error(p_message text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF p_message IS NOT NULL THEN
+        RAISE WARNING 'coldfront: could not leave the mark of this server in the lake: %', p_message
+            USING HINT = 'Clones of this server cannot notice it until the lake is writable.';
+    END IF;
+    -- A clone can yield in a reader's transaction.
+    IF NOT current_setting('transaction_read_only')::boolean THEN
+        UPDATE coldfront.server_run SET error = p_message
+         WHERE (owner, run) = (coldfront._owner_id(), coldfront._run_id()) AND error IS DISTINCT FROM p_message;
+    END IF;
+END
+$$;
+
 -- Like _write_marks. A full disk must not prevent the removal of files, nor read-only credentials a copy's yielding.
 CREATE OR REPLACE FUNCTION coldfront._try_write_marks(p_owner text, p_marks jsonb, p_state text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._write_marks(p_owner, p_marks, p_state);
+    PERFORM coldfront._note_mark_error(NULL) WHERE p_state IS NULL;
 EXCEPTION WHEN io_error OR disk_full OR insufficient_privilege THEN
-    RAISE WARNING 'coldfront: could not leave the mark of this server in the lake: %', SQLERRM
-        USING HINT = 'Clones of this server cannot notice it until the lake is writable.';
+    PERFORM coldfront._note_mark_error(SQLERRM);
 END
 $$;
 
@@ -254,7 +270,7 @@ DECLARE
     v_error record := coldfront._error_of('SELECT coldfront._leave_mark()', '20 seconds');
 BEGIN
     IF v_error.state IS NOT NULL THEN
-        RAISE WARNING 'coldfront: could not leave the mark of this server in the lake: %', v_error.message;
+        PERFORM coldfront._note_mark_error(v_error.message);
     ELSIF coldfront._may_confirm_succession() THEN
         -- The upkeep worker repeats this without a time limit, and logs its errors.
         PERFORM coldfront._error_of('SELECT coldfront._mark_inherited_tables()', '1 minute');
@@ -329,7 +345,7 @@ BEGIN
     PERFORM coldfront._access_marks(v_owner, v_marks::text) WHERE v_marks IS NOT NULL AND coldfront._leaves_marks();
 END
 $$;
-COMMENT ON FUNCTION coldfront.dismiss_copies IS
+COMMENT ON FUNCTION coldfront.dismiss_copies() IS
     'Lets this database remove files again after it has noticed a copy, even if the copy still needs them. A clone '
     'that still takes itself for the owner becomes a copy';
 

@@ -82,7 +82,8 @@ BEGIN
                                     ('rewrite-manifests', c.manifests_schedule, greatest(p.compaction, 10 * v_nap)),
                                     ('expire', c.expire_schedule, p.expiry),
                                     ('metadata', c.metadata_schedule, greatest(p.expiry, 3600)),
-                                    ('orphans', c.orphans_schedule, v_day)) AS t (task, schedule, period)
+                                    ('orphans', c.orphans_schedule, v_day),
+                                    ('offload', NULL, 0)) AS t (task, schedule, period)
           LEFT JOIN coldfront.maintenance_run AS r
             ON (r.schema_name, r.table_name, r.task) = (v.schema_name, v.table_name, t.task)
           -- A first pass that has given up may have done so for lack of the space that its copies take.
@@ -97,6 +98,8 @@ BEGIN
            -- The compactor would postpone these, and they would then not be due for another day.
            AND (t.task NOT IN ('metadata', 'orphans') OR NOT (SELECT coldfront._is_new_run()))
            AND (t.task <> 'compact' OR NOT (SELECT coldfront._pass_needs_the_room()))
+           AND CASE WHEN t.task <> 'offload' THEN true
+                    WHEN EXISTS (SELECT FROM coldfront.offload_policy) THEN coldfront._offload_is_due(v) END
          GROUP BY v.iceberg_table, state.version)
       SELECT d.iceberg_table, d.tasks, d.version
         FROM due AS d

@@ -195,6 +195,15 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
     UNION ALL
     SELECT coldfront._former_warehouse_limits(p_table)
     UNION ALL
+    SELECT format('%s keeps the objects of earlier states, also published ones, for as long as backups need them, and '
+                  'until coldfront-compactor expire-bucket has run', url)
+      FROM coldfront.offload_bucket
+    UNION ALL
+    SELECT format('other engines read the deleted rows of %s until it is published again; to do that now, run '
+                  'coldfront-compactor run --task offload --table %s', coldfront._view_of(e),
+                  coldfront._shell_quote(format('%I.%I', e.schema_name, e.table_name)))
+      FROM coldfront._erased_entries(p_table) AS e JOIN coldfront.published_table USING (iceberg_table)
+    UNION ALL
     SELECT 'each other server of the mesh has its own heap, statistics, indexes and caches, so repeat the call there'
      WHERE EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims')
     UNION ALL

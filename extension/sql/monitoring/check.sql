@@ -30,16 +30,16 @@ BEGIN
         RETURN;
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
-    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'copies',
-                                  'tables', 'tiering', 'files', 'indexes', 'restore', 'limits', 'scale', 'roles',
-                                  'privileges', 'publications', 'replication', 'mesh', 'durability', 'topology',
-                                  'engine', 'space', 'clock'] LOOP
+    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'buckets',
+                                  'copies', 'tables', 'tiering', 'files', 'indexes', 'restore', 'limits', 'scale',
+                                  'roles', 'privileges', 'publications', 'replication', 'mesh', 'durability',
+                                  'topology', 'engine', 'space', 'clock'] LOOP
         BEGIN
             RETURN QUERY
                 EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',
                                v_part, '_check_' || v_part,
                                CASE WHEN v_part = 'files' AND v_wait IS NOT NULL THEN quote_literal(p_search_time)
-                                    WHEN v_part IN ('lake', 'copies', 'tables', 'files', 'indexes', 'engine')
+                                    WHEN v_part IN ('lake', 'buckets', 'copies', 'tables', 'files', 'indexes', 'engine')
                                     THEN quote_nullable(v_wait) END);
             GET DIAGNOSTICS v_rows = ROW_COUNT;
             IF v_part = 'lake' AND v_rows > 0 THEN

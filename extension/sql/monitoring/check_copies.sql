@@ -12,6 +12,11 @@ BEGIN
                                               coldfront._describe_predecessor(v_seen), coldfront._predecessor_advice()),
                             'SELECT coldfront.make_independent();';
     END IF;
+    RETURN QUERY SELECT 'warning',
+                        format('clones of this server cannot notice it, because its mark could not be written: %s. '
+                               'Let the storage credentials read and write the warehouse', error),
+                        'SELECT * FROM coldfront.check();'
+                   FROM coldfront._this_run() WHERE error IS NOT NULL AND p_wait IS NOT NULL;
     -- A clone that yields here is reported with its tables.
     IF p_wait IS NOT NULL AND coldfront._leaves_marks() THEN
         PERFORM coldfront._error_of('SELECT coldfront._notice_clone()', p_wait);

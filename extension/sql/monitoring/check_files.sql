@@ -32,6 +32,7 @@ DECLARE
     v_ref   text;
     v_limit interval;
     v_found jsonb := '[]';
+    v_hint  text;
 BEGIN
     FOR v_ref IN SELECT iceberg_table FROM coldfront.tiered_views ORDER BY schema_name, table_name LOOP
         -- A large table leaves half of the time to those after it.
@@ -41,7 +42,10 @@ BEGIN
             SELECT v_found || coalesce(jsonb_agg(to_jsonb(f) || jsonb_build_object('iceberg_table', v_ref)), '[]')
               INTO v_found FROM coldfront._find_damage(v_ref, coldfront._metadata_location(v_ref), v_limit) AS f;
         EXCEPTION WHEN OTHERS THEN
-            NULL; -- The parts "lake" and "tables" report a lost metadata file and an unavailable lake.
+            -- The parts "lake" and "tables" report a lost metadata file and an unavailable lake.
+            GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
+            RETURN QUERY SELECT 'error', format('%I.%I cannot be read: %s', schema_name, table_name, SQLERRM), v_hint
+                           FROM coldfront.tiered_views WHERE iceberg_table = v_ref AND SQLSTATE = '57000';
         END;
     END LOOP;
     RETURN QUERY

@@ -66,6 +66,11 @@ BEGIN
                                    coldfront._shell_quote(coldfront._embedded_warehouse()))
                        FROM coldfront._unprotected_warehouse() AS p
                       WHERE p IS NOT NULL AND EXISTS (SELECT FROM coldfront_catalog.iceberg_tables);
+        RETURN QUERY SELECT 'warning', p,
+                            E'ALTER SYSTEM SET coldfront.recovery_window = ''<age of the oldest backup>'';\n'
+                            'SELECT pg_reload_conf();'
+                       FROM coldfront._short_lived_backups() AS p
+                      WHERE p IS NOT NULL AND EXISTS (SELECT FROM coldfront.tiered_views);
         RETURN;
     END IF;
     RETURN QUERY SELECT 'warning',
@@ -163,6 +168,16 @@ BEGIN
     END;
     IF problem IS NULL THEN
         SELECT d.problem, d.remedy INTO problem, remedy FROM coldfront._describe_loss(p, p_wait) AS d;
+        -- The original has probably expired this state, and the rows are not lost at all.
+        IF coldfront._lake_is_shared()
+           AND NOT coldfront._is_this_database((SELECT noted_by FROM coldfront.lake_token
+                                                 WHERE iceberg_table = p.iceberg_table)) THEN
+            problem := format('this database is a copy or a restored backup, and its original keeps the files of '
+                              'earlier states only for coldfront.recovery_window, which is %s here. Replay more WAL, '
+                              'up to a time within that window, or restore the warehouse to this time. Otherwise %s',
+                              justify_hours(coldfront._recovery_window()), problem);
+            remedy := '<recover to a later time>';
+        END IF;
     END IF;
     RETURN NEXT;
 END

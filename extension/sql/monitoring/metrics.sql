@@ -49,6 +49,10 @@ CREATE OR REPLACE FUNCTION coldfront._compactor_gauges(p_tasks text[])
                            ('coldfront_compactor_failed', (r.failed IS TRUE)::integer)) AS g (metric, value)
      WHERE coalesce(t.schedule <> '', task = ANY (p_tasks), true)
     UNION ALL
+    -- This task has no schedule, so only its failures say something.
+    SELECT 'coldfront_compactor_failed', schema_name || '.' || table_name, task, failed::integer
+      FROM maintained JOIN coldfront.maintenance_run USING (schema_name, table_name) WHERE task = 'offload'
+    UNION ALL
     SELECT 'coldfront_compactor_damaged_files', v.schema_name || '.' || v.table_name, 'verify', count(d.path)
       FROM coldfront.tiered_views AS v
       LEFT JOIN coldfront.damaged_file AS d ON d.iceberg_table = v.iceberg_table AND NOT d.is_discarded
@@ -65,7 +69,7 @@ CREATE OR REPLACE FUNCTION coldfront._status_gauges()
            LATERAL (VALUES ('hot_period_seconds', extract(epoch FROM hot_period)::float8),
                            ('hot_rows', hot_rows), ('cold_rows', cold_rows),
                            ('hot_bytes', hot_bytes), ('cold_bytes', cold_bytes), ('saved_bytes', saved_bytes),
-                           ('state', 1),
+                           ('bucket_bytes', coldfront._bucket_bytes(s.relation, s.state)), ('state', 1),
                            ('unhealthy', (nullif(s.state, 'locked') IN ('failing', 'damaged', 'unreachable'))::integer))
                AS g (name, value)
      -- JSON has no number for an infinite hot period.

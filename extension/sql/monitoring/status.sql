@@ -218,6 +218,7 @@ COMMENT ON FUNCTION coldfront.table_status IS
 
 CREATE OR REPLACE VIEW coldfront.status AS
     SELECT relation, hot_period, hot_rows, cold_rows, pg_catalog.pg_size_pretty(hot_bytes) AS hot_size,
-           pg_catalog.pg_size_pretty(cold_bytes) AS cold_size, pg_catalog.pg_size_pretty(saved_bytes) AS saved, state
+           pg_catalog.pg_size_pretty(cold_bytes) AS cold_size, pg_catalog.pg_size_pretty(saved_bytes) AS saved, state,
+           pg_catalog.pg_size_pretty(coldfront._bucket_bytes(relation, state)) AS in_bucket
       FROM coldfront.table_status();
 COMMENT ON VIEW coldfront.status IS 'Where the rows of each table are, the space that this saves, and its state';

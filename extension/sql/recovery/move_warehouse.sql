@@ -50,6 +50,10 @@ BEGIN
     ELSIF v_from IS NULL OR v_from !~ '^(/|[a-z0-9]+://).' OR v_from = v_to THEN
         RAISE EXCEPTION 'coldfront: p_from must be the absolute path or the URL of the former warehouse'
             USING ERRCODE = '22023', HINT = 'Set coldfront.warehouse to the new location first.';
+    ELSIF EXISTS (SELECT FROM coldfront.offload_policy WHERE bucket IS NOT NULL) THEN
+        RAISE EXCEPTION 'coldfront: cannot relocate tables whose files are offloaded'
+            USING ERRCODE = '55000',
+                  HINT = 'Reset coldfront.warehouse, and bring the files back with CALL coldfront.offload(NULL) first.';
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE EXCEPTION 'coldfront: cannot relocate tables at isolation level REPEATABLE READ or SERIALIZABLE'
             USING ERRCODE = '0A000';

@@ -13,6 +13,8 @@ CREATE TABLE IF NOT EXISTS coldfront.server_run (
     rivals      jsonb NOT NULL DEFAULT '{}',
     PRIMARY KEY (owner, run)
 );
+-- Why the run's last mark could not be written.
+ALTER TABLE coldfront.server_run ADD COLUMN IF NOT EXISTS error text;
 COMMENT ON TABLE coldfront.server_run IS 'The runs of the server in which this database has marked a shared lake';
 GRANT SELECT, INSERT, UPDATE ON coldfront.server_run TO coldfront_admin;
 

@@ -55,7 +55,7 @@ CREATE TABLE IF NOT EXISTS coldfront.maintenance_state (
 CREATE TABLE IF NOT EXISTS coldfront.maintenance_run (
     schema_name name NOT NULL,
     table_name  name NOT NULL,
-    task        text NOT NULL CHECK (task IN ('compact', 'rewrite-manifests', 'expire', 'orphans', 'metadata')),
+    task        text NOT NULL,
     started_at  timestamptz NOT NULL,
     finished_at timestamptz NOT NULL,
     -- What was done, or why it failed.
@@ -65,6 +65,9 @@ CREATE TABLE IF NOT EXISTS coldfront.maintenance_run (
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
 );
 ALTER TABLE coldfront.maintenance_run ADD COLUMN IF NOT EXISTS succeeded_at timestamptz;
+ALTER TABLE coldfront.maintenance_run DROP CONSTRAINT IF EXISTS maintenance_run_task_check,
+    ADD CONSTRAINT maintenance_run_task_check
+        CHECK (task IN ('compact', 'rewrite-manifests', 'expire', 'orphans', 'metadata', 'offload'));
 UPDATE coldfront.maintenance_run SET succeeded_at = finished_at WHERE succeeded_at IS NULL AND NOT failed;
 
 SELECT pg_catalog.pg_extension_config_dump('coldfront.maintenance_config', '');

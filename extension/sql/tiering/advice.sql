@@ -176,6 +176,7 @@ BEGIN
     END IF;
     RETURN QUERY SELECT * FROM coldfront._advise_tables(hot_period, pg_size_bytes(min_size)) AS a
                   ORDER BY a.saved_bytes DESC NULLS LAST, a.relation::text;
+    PERFORM coldfront._advise_offloading(pg_size_bytes(min_size));
 END
 $$;
 COMMENT ON FUNCTION coldfront.advise IS

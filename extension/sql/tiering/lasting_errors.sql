@@ -22,10 +22,11 @@ CREATE OR REPLACE FUNCTION coldfront._skip_step(p_table regclass, p_pass bigint,
 $$;
 
 -- Discards a first pass, so that an ordinary one takes its place. That commits to the lake, so if the cause is an
--- outage, this fails too and the copies are kept.
+-- outage, this fails too and the copies are kept. The table's bucket is tried for the same reason.
 CREATE OR REPLACE FUNCTION coldfront._give_up_first_pass(p_table regclass, p_pass bigint, p_error text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    PERFORM coldfront._require_bucket(p_table);
     PERFORM coldfront._skip_step(p_table, p_pass, p_error);
     UPDATE coldfront.row_pass SET basis = 0, failures = 2
      WHERE (iceberg_table, pass_id) = ((coldfront._entry_of(p_table)).iceberg_table, p_pass)

@@ -10,7 +10,7 @@ CREATE OR REPLACE FUNCTION coldfront._first_pass_cost(p_table regclass, p_way te
         SELECT sum(pg_total_relation_size(t)) AS total, sum(pg_table_size(t)) * p_due_share * 0.25 AS lake,
                max(pg_total_relation_size(t)) AS largest
           FROM coldfront._leaf_tables(p_table) AS t)
-    SELECT seconds, heap, lake, 1.4 * lake, wal
+    SELECT seconds, heap, lake * coldfront._local_share(p_table), 0.4 * lake, wal
       FROM size,
            LATERAL (VALUES ('partitions', total * p_due_share / 25e6, 0, 0),
                            ('copying', total / 50e6, largest * (1 - p_due_share), 1.7 * total * (1 - p_due_share)),
@@ -157,7 +157,8 @@ DECLARE
     v_share    float8;
 BEGIN
     PERFORM coldfront._require_space(p_table, v_work, v_hot,
-                                     0.25 * greatest(v_left * pg_table_size(p_table) - v_hot, 0), v_hot, false);
+                                     0.25 * greatest(v_left * pg_table_size(p_table) - v_hot, 0)
+                                     * coldfront._local_share(p_table), v_hot, false);
     v_share := coldfront._fitting_share(p_table, v_work, least(v_hot, v_step), v_step, least(v_hot, v_step),
                                         coldfront._least_step_bytes() / v_step, 0);
     RETURN CASE v_share WHEN 1 THEN v_rows ELSE ceil(v_share * v_step / v_row_size) END;

@@ -1,4 +1,5 @@
-//! This backend's lake configuration, which consists of settings and the secrets in `coldfront.storage_secret`.
+//! This backend's lake configuration, which consists of settings, the secrets in `coldfront.storage_secret`, and the
+//! buckets to which files are offloaded. A new bucket is announced as a change of the secrets.
 //!
 //! The secrets are read as the bootstrap superuser in a single guarded call, and are passed only to the engine.
 
@@ -13,7 +14,7 @@ use coldfront_core::{
 };
 use pgrx::{Spi, pg_extern, pg_sys};
 
-use super::{embedded, installation};
+use super::{embedded, installation, offload};
 use crate::{
     error::{Error, Result},
     gucs,
@@ -87,11 +88,19 @@ fn with_secrets(stored: Stored) -> Result<Lake> {
         let Some(bucket) =
             [&lake.warehouse].into_iter().chain(&lake.originals).find(|root| root.contains("://")).cloned()
         else {
-            return Ok(lake);
+            // Without credentials, only the statements that need an offloaded file fail.
+            return Ok(match stored.buckets.is_empty() {
+                true => lake,
+                false => {
+                    Lake { buckets: stored.buckets, storage: stored.storage, properties: stored.properties, ..lake }
+                }
+            });
         };
         // Without a secret, the engine would contact the cloud provider's default endpoint.
         return match stored.storage {
-            Some(storage) => Ok(Lake { storage: Some(storage), properties: stored.properties, ..lake }),
+            Some(storage) => {
+                Ok(Lake { storage: Some(storage), properties: stored.properties, buckets: stored.buckets, ..lake })
+            }
             None => Err(Error::refused(
                 sqlstate::UNDEFINED_OBJECT,
                 format!("coldfront: this database has no credentials for its warehouse {bucket}"),
@@ -105,7 +114,7 @@ fn with_secrets(stored: Stored) -> Result<Lake> {
         catalog_auth: stored.catalog.unwrap_or_default(),
         storage: stored.storage,
         properties: stored.properties,
-        originals: Vec::new(),
+        ..Lake::default()
     })
 }
 
@@ -148,10 +157,11 @@ struct Stored {
     storage: Option<Storage>,
     catalog: Option<CatalogAuth>,
     properties: BTreeMap<String, String>,
+    buckets: Vec<String>,
 }
 
 fn read_secrets() -> Result<Stored> {
-    let mut stored = Stored::default();
+    let mut stored = Stored { buckets: offload::buckets(), ..Stored::default() };
     let rows: std::result::Result<Vec<(String, String)>, pgrx::spi::Error> = Spi::connect(|client| {
         let table = client.select(include_str!("../../sql/query/secrets.sql"), None, &[])?;
         let mut out = Vec::new();

@@ -5,23 +5,13 @@
 //! that were taken since. Another transaction could then drop a column and add one of the same name.
 
 use coldfront_core::{ident::TableRef, sqlstate};
-use pgrx::pg_sys::TransactionId;
 
-use super::transaction::Transaction;
+use super::transaction::{KnownColumns, Transaction};
 use crate::{
     catalog::registry,
     error::{Error, Result},
     pg::{catalog, handles::Snapshot, xact},
 };
-
-/// The columns of a table when the transaction first told the engine of it.
-pub struct KnownColumns {
-    table: TableRef,
-    /// The other transactions that had changed them by then, and that the transaction's snapshot does not see.
-    writers: Vec<TransactionId>,
-    /// Whether a rollback may have released the lock on the table since the columns were last compared.
-    pub may_be_outdated: bool,
-}
 
 impl Transaction {
     /// Fails with 40001 if the engine may know the table with other columns than PostgreSQL. The table is locked.

@@ -3,8 +3,17 @@
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
-use super::{released_locks::KnownColumns, version::Version};
+use super::version::Version;
 use crate::gucs;
+
+/// The columns of a table when the transaction first told the engine of it.
+pub struct KnownColumns {
+    pub(super) table: TableRef,
+    /// The other transactions that had changed them by then, and that the transaction's snapshot does not see.
+    pub(super) writers: Vec<pg_sys::TransactionId>,
+    /// Whether a rollback may have released the lock on the table since the columns were last compared.
+    pub(super) may_be_outdated: bool,
+}
 
 /// What the current transaction did in the engine.
 #[derive(Default)]

@@ -19,6 +19,7 @@ mod heap_part;
 mod history;
 mod indexes;
 mod locks;
+mod offload;
 mod own_tables;
 mod owner_calls;
 mod publication;

@@ -5,12 +5,14 @@
 
 use coldfront_core::{
     ident::TableRef,
+    offload::Rule,
     sqlstate,
     write::{Action, Origin, RowIds, Written},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    catalog::offload,
     convert::target::{Target, targets},
     engine::{row_batches::RowBatches, row_set::RowSet, session, transaction::Write, write},
     error::{Error, Result},
@@ -91,8 +93,13 @@ impl RowSender {
         if self.batches.complete_row() { self.flush(self.plan.kind == ModifyKind::Insert) } else { Ok(()) }
     }
 
+    /// Returns the rule of the table's bucket for the first request, which is the one that starts the writer.
+    fn first_rule(&self) -> Option<Rule> {
+        (!self.batches.is_open()).then(|| offload::rule_of_pass(&self.plan.table)).flatten()
+    }
+
     fn stage(&self) -> Result<()> {
-        let origin = Origin { is_rewrite: false, archived_by: self.archived_by.clone() };
+        let origin = Origin { is_rewrite: false, archived_by: self.archived_by.clone(), offload: self.first_rule() };
         write::stage_from(&self.plan.table, self.batches.as_rows(), origin).map(drop)
     }
 
@@ -124,7 +131,9 @@ impl RowSender {
             return Ok(None);
         }
         if !self.batches.is_empty() {
-            self.flush(self.uploads_before_lock)?;
+            // The engine learns of a bucket only from a request to stage.
+            let is_insert = self.plan.kind == ModifyKind::Insert;
+            self.flush(self.uploads_before_lock || (is_insert && self.first_rule().is_some()))?;
         }
         self.batches.end()?;
         if self.uploads_before_lock {

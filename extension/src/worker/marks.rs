@@ -1,20 +1,30 @@
-//! Renews this run's mark in the lake of one database. See `sql/lake/run_marks.sql`.
+//! Renews this run's mark in the lake of one database, and its lists in the buckets. See `sql/lake/run_marks.sql` and
+//! `sql/offload/lists.sql`.
 //!
 //! The work has a worker of its own, so that neither the start of the server nor a drain waits for it.
 
-use pgrx::Spi;
+use pgrx::{Spi, spi};
 
 use super::attempt::Steps;
 use crate::catalog::installation;
 
-const TASK: &str = "renew the mark of this server";
-
 pub fn run(steps: Steps) {
-    let note = || match installation::is_current() {
-        true => Spi::get_one::<bool>("SELECT coldfront._note_run()"),
-        false => Ok(None),
-    };
-    if steps.attempt(TASK, note) == Some(Some(true)) {
-        steps.attempt(TASK, || Spi::run("SELECT coldfront._renew_mark()"));
+    let (note, renew) =
+        (|| Spi::get_one("SELECT coldfront._note_run()"), || Spi::run("SELECT coldfront._renew_mark()"));
+    write_as_planned(&steps, "renew the mark of this server", note, renew);
+    let (plan, list) =
+        (|| Spi::get_one("SELECT coldfront._plan_lists('due')"), || Spi::run("SELECT coldfront._write_lists()"));
+    write_as_planned(&steps, "list the offloaded files of this server", plan, list);
+}
+
+/// `plan` records what is about to be written, and returns whether there is anything. It is committed before `write` runs.
+fn write_as_planned(
+    steps: &Steps,
+    task: &str,
+    plan: fn() -> spi::Result<Option<bool>>,
+    write: fn() -> spi::Result<()>,
+) {
+    if steps.attempt(task, move || if installation::is_current() { plan() } else { Ok(None) }) == Some(Some(true)) {
+        steps.attempt(task, write);
     }
 }

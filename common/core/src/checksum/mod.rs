@@ -9,6 +9,9 @@ pub mod mark;
 pub mod parquet;
 pub mod seal;
 
+/// How the name of a [stub file](crate::warehouse::stub_file) ends.
+pub const STUB_SUFFIX: &str = ".stub";
+
 const MISMATCH: &str = "checksum mismatch";
 const AVRO_MAGIC: &[u8] = b"Obj\x01";
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
@@ -49,12 +52,18 @@ enum Format {
     Parquet,
     Avro,
     Metadata,
+    Stub,
     Other,
 }
 
 impl Format {
     fn of(url: &str) -> Self {
-        let suffixes = [(".parquet", Self::Parquet), (".avro", Self::Avro), (".metadata.json", Self::Metadata)];
+        let suffixes = [
+            (".parquet", Self::Parquet),
+            (".avro", Self::Avro),
+            (".metadata.json", Self::Metadata),
+            (STUB_SUFFIX, Self::Stub),
+        ];
         suffixes.into_iter().find(|(suffix, _)| url.ends_with(suffix)).map_or(Self::Other, |(_, format)| format)
     }
 }
@@ -66,6 +75,8 @@ pub fn verify(url: &str, file: &[u8]) -> Result<Proof, Damage> {
     let proof = match format {
         Format::Parquet => parquet::verify_file(url, file)?,
         Format::Avro | Format::Metadata => seal::verify(url, file)?,
+        Format::Stub if seal::verify(url, file)? == Proof::Intact => Proof::Intact,
+        Format::Stub => return Err(Damage::new(url, MISMATCH)),
         Format::Other => Proof::Absent,
     };
     if proof != Proof::Absent || file.starts_with(ENCRYPTED_MAGIC) {
@@ -97,6 +108,7 @@ fn renamed(url: &str) -> Result<Proof, Damage> {
     let is_own_name = match Format::of(url) {
         Format::Parquet => uuids.next() == Some(true),
         Format::Avro | Format::Metadata => uuids.any(|is_uuid| is_uuid) && !url.ends_with(".gz.metadata.json"),
+        Format::Stub => true,
         Format::Other => false,
     };
     match is_own_name {

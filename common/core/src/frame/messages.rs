@@ -51,6 +51,9 @@ pub struct Lake {
     /// Other warehouses that an embedded lake may read, but not change, while it copies its original's tables.
     #[serde(default)]
     pub originals: Vec<String>,
+    /// The buckets to which the files of a warehouse directory may have been [offloaded](crate::offload).
+    #[serde(default)]
+    pub buckets: Vec<String>,
 }
 
 /// The catalog URI that selects the embedded catalog.

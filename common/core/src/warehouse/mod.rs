@@ -3,6 +3,7 @@
 
 pub mod record;
 pub mod redo;
+pub mod stub_file;
 pub mod upgrade;
 
 /// The default warehouse, relative to the data directory.

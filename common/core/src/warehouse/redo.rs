@@ -40,6 +40,10 @@ impl Warehouse<'_> {
         }
         let directory = path.parent().unwrap_or(self.root);
         self.create_directory(directory)?;
+        if part.name.ends_with(checksum::STUB_SUFFIX) {
+            // A stub file gets new content when its file moves to another bucket, while queries are following it.
+            return replace_file(&path, part.content, self.syncs);
+        }
         if part.offset == 0 {
             // The former content may be longer, and pg_upgrade may have linked it into another cluster.
             ignore_missing(fs::remove_file(&path))?;
@@ -71,21 +75,10 @@ impl Warehouse<'_> {
         Ok(failures)
     }
 
-    /// Returns the names of all files below a directory. A name that is not UTF-8 cannot have been logged.
+    /// Returns the names of all files below a directory of the warehouse.
     pub fn files_below(&self, directory: &str) -> io::Result<Vec<String>> {
-        let (mut files, mut pending) = (Vec::new(), vec![directory.trim_end_matches('/').to_owned()]);
-        while let Some(directory) = pending.pop() {
-            let entries = match fs::read_dir(self.path(&directory)?) {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                entries => entries?,
-            };
-            for entry in entries {
-                let entry = entry?;
-                let Some(name) = entry.file_name().to_str().map(|name| format!("{directory}/{name}")) else { continue };
-                if entry.path().is_dir() { pending.push(name) } else { files.push(name) }
-            }
-        }
-        Ok(files)
+        let (names, directory) = (files_in(&self.path(directory)?)?, directory.trim_end_matches('/'));
+        Ok(names.into_iter().map(|name| format!("{directory}/{name}")).collect())
     }
 
     fn path(&self, name: &str) -> io::Result<PathBuf> {
@@ -108,6 +101,34 @@ impl Warehouse<'_> {
     fn sync(&self, path: &Path) -> io::Result<()> {
         if self.syncs { File::open(path)?.sync_all() } else { Ok(()) }
     }
+}
+
+/// Returns the relative names of all files below a directory. A name that is not UTF-8 cannot have been logged.
+pub fn files_in(root: &Path) -> io::Result<Vec<String>> {
+    let (mut files, mut pending) = (Vec::new(), vec![String::new()]);
+    while let Some(directory) = pending.pop() {
+        let entries = match fs::read_dir(root.join(&directory)) {
+            Err(error) if error.kind() == ErrorKind::NotFound || directory == "lost+found/" => continue,
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            let Some(name) = entry.file_name().to_str().map(|name| format!("{directory}{name}")) else { continue };
+            if entry.path().is_dir() { pending.push(name + "/") } else { files.push(name) }
+        }
+    }
+    Ok(files)
+}
+
+/// Creates or replaces a small file so that no reader sees a part of it.
+pub fn replace_file(path: &Path, content: &[u8], syncs: bool) -> io::Result<()> {
+    // Base backups skip a name with this prefix, so its length does not matter.
+    let temporary = path.with_file_name(format!("pgsql_tmp.{}~", path.file_name().unwrap_or_default().display()));
+    let sync = |path: &Path| if syncs { File::open(path)?.sync_all() } else { Ok(()) };
+    fs::write(&temporary, content)?;
+    sync(&temporary)?;
+    fs::rename(&temporary, path)?;
+    path.parent().map_or(Ok(()), sync)
 }
 
 fn has_part(path: &Path, part: &Part<'_>) -> io::Result<bool> {

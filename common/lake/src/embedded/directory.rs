@@ -5,6 +5,8 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
 
+use coldfront_core::warehouse::stub_file;
+
 use crate::embedded::files::outside;
 use crate::embedded::layout::{descendants, entries};
 use crate::embedded::{Error, Result};
@@ -52,7 +54,12 @@ impl Directory {
         let mut directories = BTreeSet::new();
         for location in locations {
             let path = self.path(location)?;
-            File::open(&path).and_then(|file| file.sync_all()).map_err(|e| unwritable(&path, &e))?;
+            // A stub file has been synced before it has replaced its data file.
+            if let Err(error) = File::open(&path).and_then(|file| file.sync_all())
+                && !(error.kind() == io::ErrorKind::NotFound && stub_file::exists_for(&path))
+            {
+                return Err(unwritable(&path, &error));
+            }
             let above = path.ancestors().skip(1).take_while(|directory| directory.starts_with(&self.root));
             directories.extend(above.map(Path::to_owned));
         }
@@ -98,7 +105,7 @@ impl Directory {
         })
     }
 
-    /// Removes a file if it exists.
+    /// Removes a file if it exists, and its stub file.
     pub fn remove(&self, location: &str) -> Result<()> {
         let path = self.path(location)?;
         // A link may lead out of the warehouse.
@@ -107,10 +114,10 @@ impl Directory {
         {
             return Ok(());
         }
-        match fs::remove_file(&path) {
+        stub_file::path_for(&path).into_iter().chain([path]).try_for_each(|path| match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unwritable(&path, &error)),
             _ => Ok(()),
-        }
+        })
     }
 
     /// Removes the directories of a table if they hold no file. Another table in the same location needs even the empty ones.

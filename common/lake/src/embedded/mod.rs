@@ -22,6 +22,7 @@ pub use files::Files;
 pub use flatten::is_staging_property;
 pub use lineage::file_name;
 pub use next::{Next, Written, version};
+pub use rewrite::Rewriter;
 
 pub type Result<T> = std::result::Result<T, Error>;
 

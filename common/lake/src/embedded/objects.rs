@@ -54,7 +54,9 @@ impl Objects {
                 }
                 ErrorKind::NotFound | ErrorKind::NoBucket => Error::Lost(format!("{what}: {reason}")),
                 ErrorKind::Unreachable => Error::Broken(format!("{what}: {store} does not answer: {reason}")),
-                ErrorKind::Busy | ErrorKind::Full | ErrorKind::Other => Error::Broken(format!("{what}: {reason}")),
+                ErrorKind::Archived | ErrorKind::KeyDisabled | ErrorKind::Busy | ErrorKind::Full | ErrorKind::Other => {
+                    Error::Broken(format!("{what}: {reason}"))
+                }
             }
         })
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use coldfront_core::checksum::seal;
+use coldfront_core::warehouse::stub_file;
 use serde_json::{Value, json};
 
 use crate::embedded::contents::{STATISTICS, damaged, unless_lost};
@@ -45,7 +46,8 @@ impl Files {
         let table = if is_renamed { directory.to_owned() } else { format!("{}/{relative}", self.root) };
         self.make_table(&table)?;
         let resolve = |path: &str| self.resolve(path);
-        let mut rewriter = Rewriter::new(self, &table, directory, &resolve, &resolve);
+        let mut store = |path: String, content: &[u8]| self.replace(&path, content).map(|()| path);
+        let mut rewriter = Rewriter::new(self, &table, directory, &resolve, &mut store);
         let current = metadata["current-snapshot-id"].clone();
         for snapshot in items(&mut metadata, "snapshots") {
             let list = snapshot["manifest-list"].as_str().ok_or_else(|| damaged(&source))?.to_owned();
@@ -97,7 +99,7 @@ impl Files {
             if let Some(metadata) =
                 unless_lost(self.json(&candidate))?.filter(|found| found["table-uuid"] == table_uuid)
                 && let Some(live) = unless_lost(self.live_files(&metadata))?
-                && live.iter().all(|file| local(file).exists())
+                && live.iter().all(|file| local(file).exists() || stub_file::exists_for(local(file)))
             {
                 return Ok(Some((candidate, live)));
             }

@@ -15,6 +15,9 @@ use crate::manifest::field;
 /// The content type of a position delete file.
 const POSITION_DELETES: i64 = 1;
 
+/// Writes a copy, and returns its path. That may differ from the proposed one, but must end in the same name.
+pub type Store<'a> = &'a mut dyn FnMut(String, &[u8]) -> Result<String>;
+
 pub struct Rewriter<'a> {
     files: &'a Files,
     /// The table's location, and the directory of its metadata files.
@@ -22,8 +25,7 @@ pub struct Rewriter<'a> {
     metadata: &'a str,
     /// Gives the new path of a file.
     new_path: &'a dyn Fn(&str) -> String,
-    /// Gives the path at which a file can be read.
-    source: &'a dyn Fn(&str) -> String,
+    store: Store<'a>,
     /// The copy of each file that was rewritten, by the old path.
     pub copies: HashMap<String, Rewritten>,
 }
@@ -42,14 +44,14 @@ impl<'a> Rewriter<'a> {
         table: &'a str,
         metadata: &'a str,
         new_path: &'a dyn Fn(&str) -> String,
-        source: &'a dyn Fn(&str) -> String,
+        store: Store<'a>,
     ) -> Self {
-        Self { files, table, metadata, new_path, source, copies: HashMap::new() }
+        Self { files, table, metadata, new_path, store, copies: HashMap::new() }
     }
 
     /// Returns the path of the copy.
     pub fn manifest_list(&mut self, path: &str) -> Result<String> {
-        let mut list = self.files.avro(&(self.source)(path))?;
+        let mut list = self.files.avro(&self.files.resolve(path))?;
         for record in &mut list.records {
             let copy = self.manifest(&record.text(field::MANIFEST_PATH).ok_or_else(|| damaged(path))?)?;
             record.set_text(field::MANIFEST_PATH, &copy.path);
@@ -62,7 +64,7 @@ impl<'a> Rewriter<'a> {
         if let Some(copy) = self.copies.get(path) {
             return Ok(copy.clone());
         }
-        let mut manifest = self.files.avro(&(self.source)(path))?;
+        let mut manifest = self.files.avro(&self.files.resolve(path))?;
         for entry in &mut manifest.records {
             let file = entry.text(field::FILE_PATH).ok_or_else(|| damaged(path))?;
             self.entry(entry, file)?;
@@ -88,6 +90,7 @@ impl<'a> Rewriter<'a> {
         entry.set_text(field::FILE_PATH, &new_path);
         if is_live {
             let copy = self.position_deletes(&file, new_path)?;
+            entry.set_text(field::FILE_PATH, &copy.path);
             entry.set_long(field::FILE_SIZE, copy.bytes);
             if let Some((lower, upper)) = &copy.bounds {
                 entry.set_map_value(field::LOWER_BOUNDS, field::DELETE_FILE_PATH.into(), lower);
@@ -101,7 +104,7 @@ impl<'a> Rewriter<'a> {
         if let Some(copy) = self.copies.get(path) {
             return Ok(copy.clone());
         }
-        let content = self.files.read(&(self.source)(path))?;
+        let content = self.files.read(&self.files.resolve(path))?;
         let mut deleted: BTreeMap<String, RoaringTreemap> = BTreeMap::new();
         for (file, rows) in positions::decode(path, content.into()).map_err(|_| damaged(path))? {
             *deleted.entry((self.new_path)(&file)).or_default() |= rows;
@@ -129,8 +132,7 @@ impl<'a> Rewriter<'a> {
         content: &[u8],
         bounds: Option<(String, String)>,
     ) -> Result<Rewritten> {
-        self.files.replace(&path, content)?;
-        let copy = Rewritten { path, bytes: content.len() as i64, bounds };
+        let copy = Rewritten { path: (self.store)(path, content)?, bytes: content.len() as i64, bounds };
         self.copies.insert(old.to_owned(), copy.clone());
         Ok(copy)
     }

@@ -82,12 +82,14 @@ fn of_store(error: &std::io::Error) -> Option<&object_store::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Returns advice for an error that concerns credentials.
+/// Returns advice for an error that a retry cannot remove.
 fn remedy(error: Option<&object_store::Error>) -> &'static str {
     match error.map(classify) {
         Some(ErrorKind::Credentials | ErrorKind::Forbidden) => {
             ": access was denied; check the credentials given to coldfront.set_storage_secret"
         }
+        Some(ErrorKind::Archived) => ": restore it to a storage class that can be read at once",
+        Some(ErrorKind::KeyDisabled) => ": enable the bucket's encryption key again",
         _ => "",
     }
 }
@@ -212,6 +214,11 @@ impl LakeError {
     /// Returns true if the requested object does not exist.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Store { error: object_store::Error::NotFound { .. }, .. })
+    }
+
+    /// Whether the object exists, but has to be restored from an archive class before it can be read.
+    pub fn is_archived(&self) -> bool {
+        self.store_error().map(classify) == Some(ErrorKind::Archived)
     }
 
     /// Whether a file is missing or damaged, so that a retry cannot help.

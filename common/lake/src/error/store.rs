@@ -15,6 +15,9 @@ const MESSAGE_MAX_CHARS: usize = 300;
 /// Takes the place of a store's error code if the catalog refuses to sign a request.
 pub(crate) const SIGNING_REFUSED: &str = "SigningRefused";
 
+/// The code with which S3 refuses to read an archived object.
+pub(crate) const ARCHIVED: &str = "InvalidObjectState";
+
 /// Why a URL cannot be accessed at all.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -24,6 +27,10 @@ pub enum StoreError {
     NotDelegated(String),
     #[error("cannot use {url} because the connection string is for the storage account \"{account}\"")]
     OtherAccount { url: String, account: String },
+    #[error("file {file} has been offloaded to {object}, which is in no bucket that this database has named")]
+    UnnamedBucket { file: String, object: String },
+    #[error("cannot upload to {0} because this server has left no recent list of its objects there")]
+    Unlisted(String),
     #[error("invalid object store configuration: {0}")]
     Setup(String),
     #[error("invalid object name \"{path}\"")]
@@ -57,6 +64,10 @@ pub enum ErrorKind {
     Busy,
     /// The disk is full or a quota is exceeded.
     Full,
+    /// The object is in an archive class, from which it must be restored first.
+    Archived,
+    /// The key with which the store encrypts the object has been disabled or deleted.
+    KeyDisabled,
     Other,
 }
 
@@ -83,6 +94,9 @@ pub(crate) fn classify_response(status: u16, summary: &str) -> ErrorKind {
     match (status, summary.split(':').next().unwrap_or_default()) {
         (_, "NoSuchBucket" | "ContainerNotFound" | "FilesystemNotFound") => ErrorKind::NoBucket,
         (_, SIGNING_REFUSED) => ErrorKind::Unsigned,
+        (_, ARCHIVED | "BlobArchived" | "BlobBeingRehydrated") => ErrorKind::Archived,
+        (_, "KMS.DisabledException" | "KMS.KMSInvalidStateException" | "KMS.NotFoundException")
+        | (_, "KeyVaultEncryptionKeyNotFound" | "CloudKmsDisabledKey") => ErrorKind::KeyDisabled,
         (404, _) => ErrorKind::NotFound,
         (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => ErrorKind::Full,
         (_, "ExpiredToken" | "InvalidToken" | "InvalidTokenId" | "TokenRefreshRequired" | "InvalidAccessKeyId")
@@ -156,6 +170,9 @@ mod tests {
             (403, "QuotaExceeded", ErrorKind::Full),
             (404, "NoSuchKey", ErrorKind::NotFound),
             (404, "NoSuchBucket", ErrorKind::NoBucket),
+            (403, "InvalidObjectState", ErrorKind::Archived),
+            (409, "BlobArchived", ErrorKind::Archived),
+            (400, "KMS.DisabledException", ErrorKind::KeyDisabled),
             (400, "RequestTimeout", ErrorKind::Busy),
             (503, "ServerBusy", ErrorKind::Busy),
             (500, "InternalError", ErrorKind::Other),

@@ -23,10 +23,13 @@ use object_store::{ClientOptions, CredentialProvider, ObjectStore};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::endpoint::{Access, Endpoint, Protocol};
+use super::integrity;
 use super::object_url::EMPTY_SEGMENT_ENCODED;
 use super::retry::{self, Backoff};
 use super::signer::Signer;
-use crate::error::store::{ErrorKind, asks_for_patience, classify_response, from_response, generic, summarize};
+use crate::error::store::{
+    ARCHIVED, ErrorKind, asks_for_patience, classify_response, from_response, generic, summarize,
+};
 use crate::net::credential::{Credential, NoCredential, Source};
 use crate::net::{CONNECT_TIMEOUT, Http, Profile, retry_after};
 
@@ -145,9 +148,17 @@ impl Bucket {
         let seconds = base_s + request.body().content_length() as u64 / SLOWEST_UPLOAD_BYTES_PER_S;
         // S3 sends status 200 before it completes an upload, and reports a failure only in the body.
         let may_fail_late = request.method() == Method::POST;
+        let is_head = request.method() == Method::HEAD;
         let timed_out = |_| HttpError::new(HttpErrorKind::Timeout, std::io::Error::from(std::io::ErrorKind::TimedOut));
         let response = tokio::time::timeout(Duration::from_secs(seconds), self.exchange(request)).await;
         let (mut head, body) = response.map_err(timed_out)??.into_parts();
+        if is_head && head.status.is_success() && integrity::is_archived(&head.headers) {
+            head.status = StatusCode::CONFLICT;
+            return Ok(Err(http::Response::from_parts(
+                head,
+                format!("{ARCHIVED}: The object is in an archive class."),
+            )));
+        }
         let has_failed = head.status.as_u16() >= 400;
         if !has_failed && !may_fail_late {
             return Ok(Ok(HttpResponse::from_parts(head, body)));
@@ -243,9 +254,14 @@ fn is_denial(request: &HttpRequest, failed: &http::Response<String>) -> bool {
 #[async_trait]
 impl HttpService for Bucket {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_s3 = matches!(self.endpoint.protocol, Protocol::S3 { .. });
+        let mut has_changed = is_s3 && integrity::add_digest(&mut request).await;
         if request.uri().path().contains(EMPTY_SEGMENT_ENCODED) {
             let uri = http::Uri::try_from(request.uri().to_string().replace(EMPTY_SEGMENT_ENCODED, ""));
             *request.uri_mut() = uri.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            has_changed = true;
+        }
+        if has_changed {
             self.authorize_afresh(&mut request).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         }
         let mut backoff = Backoff::new(self.profile);

@@ -1,5 +1,6 @@
 //! Reads, writes and lists the objects of a lake.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -17,7 +18,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use super::bucket::Bucket;
 use super::signer::Signatures;
 use super::vended::Vended;
-use super::{ObjectUrl, StoreError, object_url, reason};
+use super::{ObjectUrl, StoreError, object_url, offloaded, reason};
 use crate::error::{LakeError, Result};
 use crate::net::credential::{Credential, Source};
 use crate::net::identity::Identity;
@@ -76,12 +77,16 @@ impl Stores {
     /// Returns a client for the store that holds `url`, and the object's path in it. The client renews its credentials
     /// by itself. With vended credentials it is valid only for the table that `url` belongs to.
     pub fn locate(&self, url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
-        let url = &*if self.resolves { object_url::resolve(&self.lake, url) } else { url.into() };
+        let url = &*self.own_url(url);
         let store: Arc<dyn ObjectStore> = match self.bucket(url)? {
             Some(bucket) => bucket.open().map_err(|error| StoreError::Setup(reason(&error)))?,
             None => Arc::new(LocalFileSystem::new()),
         };
         Ok((store, ObjectUrl::parse(url).path()?))
+    }
+
+    pub(super) fn own_url<'a>(&self, url: &'a str) -> Cow<'a, str> {
+        if self.resolves { object_url::resolve(&self.lake, url) } else { url.into() }
     }
 
     /// Like [`Self::locate`], for multipart uploads with explicit identifiers. Returns `None` for a local file.
@@ -125,25 +130,46 @@ impl Stores {
         }))
     }
 
+    /// Sends a request that reads a file, or the object that has its bytes if it has been offloaded. The error of a bucket
+    /// names that object, so that an outage is not taken for a fault of the disk.
+    pub async fn read<T, F>(&self, url: &str, request: impl Fn(Arc<dyn ObjectStore>, Path) -> F) -> Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let mut stub = self.stub_to_follow(url)?;
+        loop {
+            let place = stub.as_ref().map_or(url, |stub| &stub.url);
+            let (store, path) = self.locate(place)?;
+            self.requests.fetch_add(1, Relaxed);
+            let error = match request(store, path).await {
+                Err(error @ object_store::Error::NotFound { .. }) => error,
+                outcome => return outcome.map_err(|error| failed("read", place, error)),
+            };
+            // The file may have moved since it was looked for.
+            let before = std::mem::replace(&mut stub, self.stub_to_follow(url)?);
+            if before == stub {
+                return Err(failed("read", url, error));
+            }
+        }
+    }
+
     /// Reads a whole object.
     pub async fn get(&self, url: &str) -> Result<Bytes> {
-        let (store, path) = self.locate(url)?;
-        self.requests.fetch_add(1, Relaxed);
-        let result = async { store.get(&path).await?.bytes().await }.await;
-        result.map_err(|source| failed("read", url, source))
+        self.read(url, |store, path| async move { store.get(&path).await?.bytes().await }).await
     }
 
     pub async fn get_range(&self, url: &str, range: Range<u64>) -> Result<Bytes> {
-        let (store, path) = self.locate(url)?;
-        self.requests.fetch_add(1, Relaxed);
-        store.get_range(&path, range).await.map_err(|source| failed("read", url, source))
+        let (start, end) = (range.start, range.end);
+        self.read(url, |store, path| async move { store.get_range(&path, start..end).await }).await
+    }
+
+    pub async fn head(&self, url: &str) -> Result<ObjectMeta> {
+        self.read(url, |store, path| async move { store.head(&path).await }).await
     }
 
     /// Returns the size of an object, or `None` if it does not exist.
     pub async fn size_of(&self, url: &str) -> Result<Option<u64>> {
-        let (store, path) = self.locate(url)?;
-        self.requests.fetch_add(1, Relaxed);
-        match store.head(&path).await.map_err(|source| failed("read", url, source)) {
+        match self.head(url).await {
             Err(error) if error.is_missing() => Ok(None),
             found => found.map(|object| Some(object.size)),
         }
@@ -164,7 +190,8 @@ impl Stores {
         Ok(BufWriter::with_capacity(store, path, PART_BYTES).with_max_concurrency(PARTS_AT_ONCE))
     }
 
-    /// Lists the objects below a location, each with its URL. A managed bucket appears to be empty.
+    /// Lists the objects below a location, each with its URL. A managed bucket appears to be empty, and an offloaded file
+    /// appears in place of its stub file.
     pub fn list(self: &Arc<Self>, location: &str) -> Result<BoxStream<'static, Result<(String, ObjectMeta)>>> {
         let parsed = ObjectUrl::parse(location);
         if parsed.is_managed() {
@@ -179,15 +206,18 @@ impl Stores {
         };
         let (location, stores) = (location.to_owned(), Arc::clone(self));
         let mut seen = 0u64;
-        let objects = store.list(Some(&path)).map(move |found| {
+        let objects = store.list(Some(&path)).filter_map(move |found| {
             if seen.is_multiple_of(LIST_PAGE) {
                 stores.requests.fetch_add(1, Relaxed);
             }
             seen += 1;
-            match found {
-                Ok(meta) => Ok((format!("{base}{}", meta.location), meta)),
-                Err(source) => Err(failed("list", &location, source)),
-            }
+            std::future::ready(match found {
+                Ok(meta) if stores.lake.is_embedded() => {
+                    offloaded::as_listed(format!("{base}{}", meta.location), meta).map(Ok)
+                }
+                Ok(meta) => Some(Ok((format!("{base}{}", meta.location), meta))),
+                Err(source) => Some(Err(failed("list", &location, source))),
+            })
         });
         Ok(objects.boxed())
     }

@@ -1,4 +1,4 @@
-//! Removes objects. An object that does not exist counts as removed.
+//! Removes objects. An object that does not exist counts as removed. Of an offloaded file, only the stub file is removed.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,7 +36,7 @@ impl Stores {
             failed += objects as u64;
         }
         let attempted = urls.iter().filter(|url| !ObjectUrl::parse(url).is_managed()).count();
-        Ok(Removed { objects: attempted as u64 - failed, failed })
+        Ok(Removed { objects: (attempted as u64).saturating_sub(failed), failed })
     }
 
     /// Removes as many of the objects as possible, and returns an error if any remain.
@@ -55,7 +55,8 @@ impl Stores {
     }
 
     async fn remove_in_batches(&self, urls: &[String]) -> Result<Vec<Failure>> {
-        let groups = self.grouped(urls);
+        let stub_files = self.stub_files_of(urls);
+        let groups = [self.grouped(urls), self.grouped(&stub_files)].concat();
         let batches = groups.iter().flat_map(|group| group.chunks(BATCH_SIZE));
         let removals: Vec<_> = batches.map(|batch| self.remove_batch(batch).boxed()).collect();
         let results: Vec<_> = stream::iter(removals).buffer_unordered(CONCURRENT_BATCHES).collect().await;

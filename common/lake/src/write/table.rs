@@ -356,13 +356,15 @@ impl TableWriter {
         let (metadata, sort_order_id) = (Arc::clone(&self.metadata), self.sort_order_id);
         let partition =
             Partition { spec_id: metadata.default_partition_spec_id(), values: self.queues[queue].partition.clone() };
-        let number = self.closed.len() + self.closing.len();
+        let (number, io) = (self.closed.len() + self.closing.len(), Arc::clone(&self.io));
         self.closing.spawn(async move {
             let mut entry = data_file::builder(&file.writer.finish().await?, &partition, &metadata);
             if let Some(id) = sort_order_id {
                 entry.sort_order_id(id);
             }
-            Ok((number, NewFile { file: data_file::build(&entry)?, spec_id: partition.spec_id }))
+            let file = data_file::build(&entry)?;
+            io.completed(&metadata, &file).await?;
+            Ok((number, NewFile { file, spec_id: partition.spec_id }))
         });
         self.wait_for_uploads(CONCURRENT_UPLOADS).await
     }

@@ -1,5 +1,6 @@
 //! The request handlers, one file for each kind of request.
 
+mod bucket;
 mod close;
 mod commit;
 mod describe;

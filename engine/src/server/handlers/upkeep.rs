@@ -15,7 +15,7 @@ use coldfront_lake::{LakeError, verify};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 
-use super::{inspect, instance, parse, strays};
+use super::{bucket, inspect, instance, parse, strays};
 use crate::catalog::{LakeCatalog, client};
 use crate::error;
 use crate::findings;
@@ -54,6 +54,14 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             let metadata = instance.table_metadata(&table_id(&table)?.0, None, &|| request.is_cancelled())?;
             let write = inspect::probe_write(&instance.stores, &metadata);
             Ok(instance.objects.wait(&|| request.is_cancelled(), write).map(Value::from)?)
+        }
+        Upkeep::Bucket { url, request: action } => {
+            Ok(instance.objects.wait(&|| request.is_cancelled(), bucket::act(&instance.stores, &url, action))?)
+        }
+        Upkeep::Placement { table, metadata, rule } => {
+            let metadata = inspect::load(lake, &table, Some(&metadata))?;
+            let count = bucket::placement(instance.objects.table(&metadata), &metadata, rule.as_ref());
+            Ok(instance.objects.wait(&|| request.is_cancelled(), count)?)
         }
         Upkeep::TablesToCopy => {
             Ok(json!(worker.scopes.existing(Scope::Write).map(|own| own.lake.tables_to_copy()).unwrap_or_default()))

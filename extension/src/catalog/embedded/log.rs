@@ -1,12 +1,14 @@
 //! Writes the changes of the default warehouse to the WAL. See `docs/internals/warehouse-log.md`.
 //!
-//! All functions take the locations of files, and ignore those outside the default warehouse of this server.
+//! All functions take the locations of files, and ignore those outside the default warehouse of this server. What happens to
+//! an offloaded file happens to its stub file.
 
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
     io::{self, ErrorKind},
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -20,6 +22,7 @@ use coldfront_core::{
         self,
         record::{self, CONTENT_MAX_BYTES, Erasure, Part, RESOURCE_MANAGER_ID},
         redo::{Warehouse, is_valid_name},
+        stub_file::{self, StubFile},
     },
 };
 
@@ -180,15 +183,77 @@ pub fn end_transaction(committed: bool, has_lake_commit: bool) {
     remove(obsolete.iter().map(String::as_str));
 }
 
+/// Replaces a data file, or its former stub file, with a stub file. Without one, it removes the stub file of a file that
+/// has returned. The caller has verified the copy. Returns the size of the file.
+///
+/// The records come first, so that recovery completes the change on this server as it does on the standbys.
+pub fn switch(location: &str, stub: Option<&StubFile>) -> Result<u64> {
+    let root = default_warehouse();
+    let name = warehouse::name_below(location, &root).filter(|name| is_valid_name(name));
+    let Some((name, stub_name)) = name.and_then(|name| Some((name, stub_file::name_for(name)?))) else {
+        let message = format!("coldfront: {location} is not a data file of the default warehouse");
+        return Err(Error::value(sqlstate::INVALID_PARAMETER, message));
+    };
+    let (path, is_logged) = (path_of(name), wal::can_be_replayed_elsewhere());
+    let warehouse = Warehouse { root: Path::new(warehouse::DIRECTORY), syncs: wal::syncs_files() };
+    let apply = || -> std::result::Result<u64, file::Error> {
+        let bytes = match StubFile::to_follow(&path)? {
+            Some(former) if stub.is_some() => former.bytes,
+            Some(_) => return Err(io::Error::other("it has not returned to the disk").into()),
+            None => path.metadata()?.len(),
+        };
+        if stub.is_some_and(|stub| stub.bytes != bytes) {
+            return Err(io::Error::other("its copy has another size").into());
+        }
+        let content = stub.map(|stub| stub.encode(&stub_name)).unwrap_or_default();
+        let part =
+            stub.map(|_| Part { name: &stub_name, offset: 0, file_bytes: content.len() as u64, content: &content });
+        let obsolete = if stub.is_some() { name } else { &stub_name };
+        if is_logged {
+            match &part {
+                Some(part) => drop(wal::insert(RESOURCE_MANAGER_ID, record::WRITE, &[&part.header(), part.content])),
+                None => write_parts(name, true, &mut |_| ())?,
+            }
+            log_removal([obsolete]);
+        }
+        part.map_or(Ok(()), |part| warehouse.write(&part))?;
+        warehouse.remove(&[obsolete])?.pop().map_or(Ok(bytes), |(_, error)| Err(error.into()))
+    };
+    locks::with_advisory_shared(NEW_FILES_LOCK, || with_file_lock(name, apply)).map_err(|error| {
+        let message = format!("coldfront: could not move file \"{location}\": {error}");
+        Error::refused(sqlstate::IO_ERROR, message, "Check the disk of the warehouse, and repeat the call.")
+    })
+}
+
+/// Keeps the records of a [`switch`] apart from any others that write the same file.
+fn with_file_lock<T>(name: &str, work: impl FnOnce() -> T) -> T {
+    let mut hasher = DefaultHasher::new();
+    ("coldfront file", name).hash(&mut hasher);
+    locks::with_advisory(hasher.finish().cast_signed(), work)
+}
+
+fn path_of(name: &str) -> PathBuf {
+    Path::new(warehouse::DIRECTORY).join(name)
+}
+
+/// The file is tried twice, because it may be returning just now.
 fn exists(name: &str) -> bool {
-    Path::new(warehouse::DIRECTORY).join(name).try_exists().unwrap_or(true)
+    let is_here = || path_of(name).try_exists().unwrap_or(true);
+    is_here() || stub_file::exists_for(&path_of(name)) || is_here()
 }
 
 fn remove<'a>(names: impl IntoIterator<Item = &'a str>) {
-    let forget = |name: &&str| {
-        AHEAD.with_borrow_mut(|ahead| ahead.uncommitted.remove(*name));
-    };
-    let records = record::encode_removals(names.into_iter().inspect(forget));
+    let mut all = Vec::new();
+    for name in names {
+        AHEAD.with_borrow_mut(|ahead| ahead.uncommitted.remove(name));
+        all.extend(stub_file::name_for(name).into_iter().chain([name.to_owned()]));
+    }
+    log_removal(all.iter().map(String::as_str));
+}
+
+/// Unlike [`remove`], this concerns only the very names.
+fn log_removal<'a>(names: impl IntoIterator<Item = &'a str>) {
+    let records = record::encode_removals(names);
     // A crash must not leave the files removed on the primary alone.
     let ends = records.iter().map(|data| wal::insert(RESOURCE_MANAGER_ID, record::REMOVE, &[data]));
     ends.max().into_iter().for_each(wal::flush);
@@ -205,15 +270,19 @@ type Outcome = std::result::Result<bool, file::Error>;
 /// Logs a file or a directory, and calls `logged` with the size of each part. No part is logged unless it is intact. With
 /// `verifies_first`, none is unless all are, because a standby may have a file that a part of this one would spoil.
 fn write(name: &str, verifies_first: bool, logged: &mut dyn FnMut(u64)) -> Outcome {
-    match write_parts(name, verifies_first, logged) {
+    let mut write_one = |name: &str| match write_parts(name, verifies_first, logged) {
         Ok(()) => Ok(true),
         Err(file::Error::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
+    };
+    match stub_file::name_for(name) {
+        Some(stub_name) => with_file_lock(name, || Ok(write_one(&stub_name)? | write_one(name)?)),
+        None => write_one(name),
     }
 }
 
 fn write_parts(name: &str, verifies_first: bool, logged: &mut dyn FnMut(u64)) -> std::result::Result<(), file::Error> {
-    let file = Verified::open(&Path::new(warehouse::DIRECTORY).join(name), &location_of(name))?;
+    let file = Verified::open(&path_of(name), &location_of(name))?;
     let file_bytes = if name.ends_with('/') { 0 } else { file.size };
     if verifies_first && file_bytes > CONTENT_MAX_BYTES as u64 {
         file.read_all(|_| {

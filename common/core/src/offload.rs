@@ -1,0 +1,74 @@
+//! What the extension's SQL tells the engine and the compactor about offloading. See `docs/internals/offloading.md`.
+
+use serde::{Deserialize, Serialize};
+
+/// Which data files of a table belong in a bucket. It is the result of `coldfront._offload_rule()`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    pub bucket: String,
+    pub min_bytes: u64,
+    pub age: Option<Age>,
+    /// When this server last left its list in the bucket, in Unix milliseconds. An upload needs a recent one.
+    pub listed_at_ms: Option<i64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Age {
+    /// A file's rows must be older than this, in Unix milliseconds. Without bounds for their time, the file itself must be.
+    pub before_ms: i64,
+    /// The time column of a tiered table.
+    pub column: Option<String>,
+    /// The value that corresponds to `before_ms`, if that column has numbers or UUIDs.
+    pub key: Option<String>,
+}
+
+/// A request about the bucket as a whole.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum BucketRequest {
+    /// Fails unless an object can be written, listed and read back.
+    Probe,
+    /// Reads a server's newest list, and returns its time in Unix milliseconds, or null if it has none.
+    NewestList { server: String },
+    /// Leaves a list of the objects that this server needs, and returns a [`Survey`].
+    WriteList {
+        server: String,
+        time_ms: i64,
+        /// The published objects, which no stub file names.
+        published: Vec<String>,
+    },
+    /// Declares that a server is gone. Returns false if it has never left a list.
+    Dismiss { server: String },
+}
+
+/// What a server finds in a bucket when it leaves its list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survey {
+    /// The objects that this server needs.
+    pub used_objects: u64,
+    pub used_bytes: u64,
+    /// Those of them that the bucket lacks.
+    pub missing_objects: u64,
+    /// The size of the other objects, which backups or other servers may need.
+    pub unused_bytes: u64,
+    /// The other servers that have not been dismissed, each with the time of its last list.
+    pub other_servers: Vec<OtherServer>,
+    pub last_expiry: Option<Expiry>,
+    /// Why the list could not be written. A server with a read-only key still gets the rest.
+    pub write_error: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherServer {
+    pub server: String,
+    pub listed_at_ms: i64,
+}
+
+/// A run of `coldfront-compactor expire-bucket`. All times are Unix milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Expiry {
+    pub ran_at_ms: i64,
+    pub oldest_backup_ms: i64,
+    /// The beginning of each day whose backups are kept although they are older.
+    pub kept_days_ms: Vec<i64>,
+}

@@ -1,0 +1,125 @@
+//! The names in a bucket. Every object that can be removed has the time of its writer in its key, and no key is used twice.
+//!
+//! | Key below the bucket's URL | Object |
+//! |---|---|
+//! | `files/STAMP/NAME` | An offloaded or published file |
+//! | `tables/DATABASE/SCHEMA/TABLE/metadata/VERSION-STAMP.metadata.json` | A published state of a table |
+//! | `servers/SERVER/STAMP.json.gz` | A list of the objects that a server needs |
+//! | `servers/SERVER/STAMP.dismissed` | The end of a server |
+//! | `expiries/STAMP.json` | The arguments of a run of `expire-bucket` |
+
+use chrono::{DateTime, NaiveDateTime};
+
+use crate::store::object_url::join;
+
+pub const FILES: &str = "files";
+pub const TABLES: &str = "tables";
+pub const SERVERS: &str = "servers";
+pub const EXPIRIES: &str = "expiries";
+
+const TIME_FORMAT: &str = "%Y%m%d%H%M%S%3f";
+const LIST_SUFFIX: &str = ".json.gz";
+const DISMISSAL_SUFFIX: &str = ".dismissed";
+const METADATA_SUFFIX: &str = ".metadata.json";
+
+/// Returns a unique name that begins with a time. Trino accepts only hexadecimal digits and hyphens in that of a metadata file.
+fn stamp(time_ms: i64) -> String {
+    let time = DateTime::from_timestamp_millis(time_ms).unwrap_or_default().format(TIME_FORMAT);
+    format!("{time}-{:08x}", uuid::Uuid::new_v4().as_fields().0)
+}
+
+fn time_of_stamp(stamp: &str) -> Option<i64> {
+    let (time, random) = stamp.split_once('-')?;
+    let time = NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?.and_utc().timestamp_millis();
+    (random.len() == 8 && random.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(time)
+}
+
+pub fn new_file(bucket: &str, name: &str, time_ms: i64) -> String {
+    join(bucket, &format!("{FILES}/{}/{name}", stamp(time_ms)))
+}
+
+pub fn new_list(bucket: &str, server: &str, time_ms: i64) -> String {
+    join(bucket, &format!("{SERVERS}/{server}/{}{LIST_SUFFIX}", stamp(time_ms)))
+}
+
+pub fn new_dismissal(bucket: &str, server: &str, time_ms: i64) -> String {
+    join(bucket, &format!("{SERVERS}/{server}/{}{DISMISSAL_SUFFIX}", stamp(time_ms)))
+}
+
+pub fn new_expiry(bucket: &str, time_ms: i64) -> String {
+    join(bucket, &format!("{EXPIRIES}/{}.json", stamp(time_ms)))
+}
+
+/// Returns the name of a new metadata file of a published table.
+pub fn new_metadata_name(version: u64, time_ms: i64) -> String {
+    format!("{version:05}-{}{METADATA_SUFFIX}", stamp(time_ms))
+}
+
+/// Returns where a table is published. A byte that some engine or store might not take literally becomes `~` and two digits.
+pub fn table_location(bucket: &str, names: [&str; 3]) -> String {
+    let escape = |byte: u8| match byte {
+        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'-' => char::from(byte).to_string(),
+        _ => format!("~{byte:02X}"),
+    };
+    let names = names.map(|name| name.bytes().map(escape).collect::<String>());
+    join(bucket, &format!("{TABLES}/{}", names.join("/")))
+}
+
+/// Returns when an offloaded or published object was written, or `None` if the key is not that of such an object.
+pub fn time_of_object(key: &str) -> Option<i64> {
+    match key.split('/').collect::<Vec<_>>()[..] {
+        [FILES, stamp, _] => time_of_stamp(stamp),
+        [TABLES, _, _, _, "metadata", name] => time_of_stamp(name.strip_suffix(METADATA_SUFFIX)?.split_once('-')?.1),
+        _ => None,
+    }
+}
+
+pub fn time_of_expiry(key: &str) -> Option<i64> {
+    time_of_stamp(key.strip_prefix(EXPIRIES)?.strip_prefix('/')?.strip_suffix(".json")?)
+}
+
+/// A list or a dismissal.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    pub server: String,
+    pub time_ms: i64,
+    pub is_dismissal: bool,
+    pub key: String,
+}
+
+impl Entry {
+    pub fn parse(key: &str) -> Option<Self> {
+        let [SERVERS, server, name] = key.split('/').collect::<Vec<_>>()[..] else { return None };
+        let stamp = name.strip_suffix(LIST_SUFFIX).or_else(|| name.strip_suffix(DISMISSAL_SUFFIX))?;
+        let (server, is_dismissal) = (server.to_owned(), name.ends_with(DISMISSAL_SUFFIX));
+        Some(Self { server, time_ms: time_of_stamp(stamp)?, is_dismissal, key: key.to_owned() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIME_MS: i64 = 1_798_989_279_042;
+
+    #[test]
+    fn keys_have_the_times_of_their_writers() {
+        let key = |url: String| url.strip_prefix("s3://b/").unwrap().to_owned();
+        assert_eq!(time_of_object(&key(new_file("s3://b", "x.parquet", TIME_MS))), Some(TIME_MS));
+        assert_eq!(time_of_expiry(&key(new_expiry("s3://b", TIME_MS))), Some(TIME_MS));
+        let table = key(table_location("s3://b", ["app", "a/b", "..~é"]));
+        assert_eq!(table, "tables/app/a~2Fb/~2E~2E~7E~C3~A9");
+        assert_eq!(time_of_object(&format!("{table}/metadata/{}", new_metadata_name(3, TIME_MS))), Some(TIME_MS));
+        let entry = Entry::parse(&key(new_dismissal("s3://b", "one", TIME_MS))).unwrap();
+        assert_eq!((&*entry.server, entry.time_ms, entry.is_dismissal), ("one", TIME_MS, true));
+    }
+
+    #[test]
+    fn other_keys_have_no_time() {
+        let nested = new_file("files", "x.parquet", TIME_MS);
+        let foreign = "tables/a/b/c/metadata/00001-3f2b6d1e-9c4a-4b7e-8a55-0d1c2e3f4a5b.metadata.json";
+        for key in [&nested, foreign, "files/2020/x", "files/x.parquet", "tables/a/b/c/metadata/version-hint.text"] {
+            assert_eq!(time_of_object(key), None, "{key}");
+        }
+    }
+}

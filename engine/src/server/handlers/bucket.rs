@@ -1,0 +1,39 @@
+//! The `Upkeep` requests about offloaded files.
+
+use std::sync::Arc;
+
+use coldfront_core::offload::{BucketRequest, Rule};
+use coldfront_lake::offload::{self, Placement, lists::Bucket};
+use coldfront_lake::read::Reader;
+use coldfront_lake::store::Stores;
+use coldfront_lake::{LakeError, Result};
+use iceberg::spec::TableMetadata;
+use serde_json::{Value, json};
+
+use crate::storage::TableIo;
+
+pub async fn act(stores: &Arc<Stores>, url: &str, request: BucketRequest) -> Result<Value> {
+    if !stores.lake.buckets.iter().any(|named| named == url) {
+        return Err(LakeError::Refused(format!("this database has not named the bucket {url}")));
+    }
+    let bucket = Bucket { stores, url };
+    Ok(match request {
+        BucketRequest::Probe => bucket.probe().await?.into(),
+        BucketRequest::NewestList { server } => bucket.newest_list(&server).await?.into(),
+        BucketRequest::WriteList { server, time_ms, published } => {
+            json!(bucket.write_list(&server, time_ms, &published).await?)
+        }
+        BucketRequest::Dismiss { server } => bucket.dismiss(&server).await?.into(),
+    })
+}
+
+pub async fn placement(io: TableIo, metadata: &TableMetadata, rule: Option<&Rule>) -> Result<Value> {
+    let stores = io.objects.stores.clone();
+    let files = offload::current_files(&stores, &Reader::uncached(Arc::new(io)), metadata, rule).await?;
+    let bytes = |counts: fn(&&Placement) -> bool| files.iter().filter(counts).map(|file| file.bytes).sum::<u64>();
+    Ok(json!({
+        "offloaded": bytes(|file| file.is_offloaded),
+        "local": bytes(|file| !file.is_offloaded),
+        "selected": bytes(|file| file.is_selected && !file.is_offloaded),
+    }))
+}

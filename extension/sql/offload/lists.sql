@@ -1,0 +1,139 @@
+-- Each primary leaves a daily list of the objects that it needs in each of its buckets, from which expire-bucket knows
+-- what to keep. See common/lake/src/offload/retention.rs.
+--
+-- The lists of a server have a random name. It chooses a new one after a failover or a restore, and if it finds a list
+-- under its name that it has not planned, which must be that of a clone. No server's list then ends another's.
+
+CREATE OR REPLACE FUNCTION coldfront._published_objects() RETURNS SETOF text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT value FROM coldfront.published_table, jsonb_each_text(publication -> 'objects');
+$$;
+
+-- Whether this server has given up a bucket, and has told it so.
+CREATE OR REPLACE FUNCTION coldfront._has_left_bucket(p_bucket coldfront.offload_bucket) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p_bucket.error IS NULL AND p_bucket.survey ->> 'used_objects' IS NOT DISTINCT FROM '0'
+           AND p_bucket.survey ? 'has_left'
+           AND NOT EXISTS (SELECT FROM coldfront.offload_policy WHERE bucket = p_bucket.url);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._note_bucket_error(p_url text, p_message text, p_detail text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.offload_bucket
+       SET error = concat_ws(': ', regexp_replace(p_message, '^coldfront: ', ''), nullif(p_detail, '')),
+           attempted_at = clock_timestamp()
+     WHERE url = p_url;
+$$;
+
+-- Records the time of the next list of each bucket, and returns whether _write_lists() has work. That must follow in a
+-- later transaction. p_when is 'now', 'due' for the daily list, or 'needed' if an upload may be about to need one.
+CREATE OR REPLACE FUNCTION coldfront._plan_lists(p_when text) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v         coldfront.offload_bucket;
+    v_now     timestamptz := date_trunc('milliseconds', clock_timestamp());
+    v_is_own  boolean;
+    v_detail  text;
+    v_is_due  boolean := false;
+BEGIN
+    IF pg_is_in_recovery() OR NOT EXISTS (SELECT FROM coldfront.offload_bucket)
+       OR starts_with(coldfront._embedded_warehouse(), '/') IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    -- The time must survive a crash. A standby chooses a name of its own when it is promoted.
+    PERFORM set_config('synchronous_commit', 'local', true);
+    PERFORM coldfront._await_sessions(b) FROM coldfront.offload_bucket AS b;
+    UPDATE coldfront.offload_bucket SET (named_at, named_by) = (clock_timestamp(), pg_current_xact_id())
+     WHERE named_at IS NULL;
+    FOR v IN SELECT * FROM coldfront.offload_bucket AS b
+              WHERE NOT coldfront._has_left_bucket(b)
+                AND (p_when = 'now' OR owner IS DISTINCT FROM coldfront._owner_id()
+                     OR (v_now - listed_at BETWEEN '-1 hour' AND '1 day') IS NOT TRUE OR error IS NOT NULL)
+                -- A failure is not repeated at once, unless the last list is nearly too old for an upload.
+                AND (p_when = 'now' OR error IS NULL OR v_now - attempted_at NOT BETWEEN '0' AND '10 minutes'
+                     OR p_when = 'needed' AND (v_now - listed_at BETWEEN '0' AND '36 hours') IS NOT TRUE)
+              ORDER BY url FOR NO KEY UPDATE LOOP
+        BEGIN
+            -- The order of a server's lists is that of their times, so a clock that was set back needs a new name too.
+            v_is_own := v.owner = coldfront._owner_id() AND v.planned_at < v_now + interval '1 hour';
+            IF v_is_own THEN
+                v_is_own := ((coldfront._ask_bucket(v.url, jsonb_build_object(
+                                  'action', 'newest_list', 'server', v.server)) #>> '{}')::bigint
+                             > coldfront._unix_ms(v.planned_at)) IS NOT TRUE;
+            END IF;
+            IF v_is_own IS NOT TRUE THEN
+                UPDATE coldfront.offload_bucket
+                   SET (server, owner, planned_at, listed_at, inherited_at)
+                       = (gen_random_uuid(), coldfront._owner_id(), NULL, NULL, coalesce(listed_at, inherited_at))
+                 WHERE url = v.url;
+            END IF;
+            UPDATE coldfront.offload_bucket
+               SET (planned_at, attempted_at) = (greatest(v_now, planned_at + interval '1 millisecond'), NULL)
+             WHERE url = v.url;
+            v_is_due := true;
+        EXCEPTION WHEN OTHERS THEN
+            GET STACKED DIAGNOSTICS v_detail = PG_EXCEPTION_DETAIL;
+            PERFORM coldfront._note_bucket_error(v.url, SQLERRM, v_detail);
+        END;
+    END LOOP;
+    RETURN v_is_due;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._write_lists() RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v        coldfront.offload_bucket;
+    v_survey jsonb;
+    v_detail text;
+BEGIN
+    -- A list must show the state at about its own time.
+    FOR v IN SELECT * FROM coldfront.offload_bucket
+              WHERE attempted_at IS NULL AND owner = coldfront._owner_id()
+                AND planned_at > clock_timestamp() - interval '1 hour'
+              ORDER BY url FOR NO KEY UPDATE LOOP
+        BEGIN
+            v_survey := coldfront._ask_bucket(v.url, jsonb_build_object(
+                'action', 'write_list', 'server', v.server, 'time_ms', coldfront._unix_ms(v.planned_at),
+                'published', ARRAY(SELECT coldfront._published_objects())));
+            -- Otherwise this server would seem to have gone silent, and its last list would be kept.
+            IF v_survey ->> 'used_objects' = '0' AND v_survey ->> 'write_error' IS NULL
+               AND NOT EXISTS (SELECT FROM coldfront.offload_policy WHERE bucket = v.url) THEN
+                PERFORM coldfront._ask_bucket(v.url, jsonb_build_object('action', 'dismiss', 'server', v.server));
+                v_survey := v_survey || '{"has_left": true}';
+            END IF;
+            UPDATE coldfront.offload_bucket
+               SET (survey, error, attempted_at) = (v_survey, v_survey ->> 'write_error', clock_timestamp()),
+                   listed_at = CASE WHEN v_survey ->> 'write_error' IS NULL THEN planned_at ELSE listed_at END
+             WHERE url = v.url;
+        EXCEPTION WHEN OTHERS THEN
+            GET STACKED DIAGNOSTICS v_detail = PG_EXCEPTION_DETAIL;
+            PERFORM coldfront._note_bucket_error(v.url, SQLERRM, v_detail);
+        END;
+    END LOOP;
+END
+$$;
+
+-- Ends the last list of a server in all buckets. If that server still runs, its next list takes this back.
+CREATE OR REPLACE FUNCTION coldfront.dismiss_copies(server uuid) RETURNS void
+    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_server  uuid := server;
+    v_request jsonb := jsonb_build_object('action', 'dismiss', 'server', server);
+BEGIN
+    PERFORM coldfront._reject_on_standby();
+    IF EXISTS (SELECT FROM coldfront.offload_bucket AS b
+                WHERE b.server = v_server AND owner = coldfront._owner_id()) THEN
+        RAISE EXCEPTION 'coldfront: cannot dismiss %, because it is this server', v_server USING ERRCODE = '22023';
+    ELSIF (SELECT bool_or(coldfront._ask_bucket(url, v_request)::boolean) FROM coldfront.offload_bucket)
+          IS NOT TRUE THEN
+        RAISE EXCEPTION 'coldfront: no bucket of this database has a list of the server %', v_server
+            USING ERRCODE = '42704', HINT = 'coldfront.check() names the servers that have gone silent.';
+    END IF;
+    UPDATE coldfront.offload_bucket
+       SET survey = jsonb_set(survey, '{other_servers}', jsonb_path_query_array(
+                        survey, '$.other_servers[*] ? (@.server != $name)', jsonb_build_object('name', v_server)));
+END
+$$;
+COMMENT ON FUNCTION coldfront.dismiss_copies(uuid) IS
+    'Declares that a server which has left lists in a bucket is gone, so that its objects expire with its backups';

@@ -1,0 +1,72 @@
+-- Where the files of the default warehouse belong. See docs/internals/offloading.md. Dumps omit these tables, so that a
+-- restored database never writes to the bucket of its original unasked.
+
+-- A row is never deleted, because a stub file of an earlier snapshot or of a dropped table may still name its bucket.
+CREATE TABLE IF NOT EXISTS coldfront.offload_bucket (
+    url          text COLLATE "C" PRIMARY KEY,
+    -- A moment after the row was committed. Once the transactions of that time have ended, all sessions know the
+    -- bucket.
+    named_at     timestamptz,
+    named_by     xid8,
+    is_known     boolean NOT NULL DEFAULT false,
+    -- The name of this server's lists, and the _owner_id() that has chosen it.
+    server       uuid,
+    owner        text,
+    -- The time of the next list, which is committed before that list is written, and that of the last one.
+    planned_at   timestamptz,
+    listed_at    timestamptz,
+    attempted_at timestamptz,
+    error        text,
+    -- What the last attempt found in the bucket. See Survey in common/core/src/offload.rs.
+    survey       jsonb,
+    -- The time of the last list of the server that this one was copied or restored from.
+    inherited_at timestamptz
+);
+COMMENT ON TABLE coldfront.offload_bucket IS 'The buckets that coldfront.offload() has been given';
+
+CREATE TABLE IF NOT EXISTS coldfront.offload_policy (
+    -- Zero stands for all tables that have no policy of their own.
+    relation   oid PRIMARY KEY,
+    -- NULL brings the files back to the disk.
+    bucket     text COLLATE "C" REFERENCES coldfront.offload_bucket,
+    older_than interval,
+    publish    interval,
+    min_bytes  bigint NOT NULL,
+    revision   uuid NOT NULL DEFAULT pg_catalog.gen_random_uuid(),
+    changed_at timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp()
+);
+COMMENT ON TABLE coldfront.offload_policy IS 'The arguments of the calls of coldfront.offload() that are in force';
+
+CREATE TABLE IF NOT EXISTS coldfront.offloaded_table (
+    iceberg_table text PRIMARY KEY
+        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    revision      uuid NOT NULL,
+    version       text,
+    finished_at   timestamptz NOT NULL
+);
+COMMENT ON TABLE coldfront.offloaded_table IS 'The policy and the state for which each table was last offloaded';
+
+CREATE TABLE IF NOT EXISTS coldfront.published_table (
+    iceberg_table text PRIMARY KEY
+        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    -- See Publication in compactor/src/offload/publish.rs.
+    publication   jsonb,
+    metadata      jsonb,
+    published_at  timestamptz,
+    checked_at    timestamptz,
+    -- Why the last check has not published the table.
+    obstacle      text,
+    -- The publisher's mark, as this server has last written or seen it, and since when it has been the same.
+    mark          jsonb,
+    mark_since    timestamptz,
+    -- The last _run_id() that has seen another's mark, and the last one that has published.
+    watched_by    text,
+    published_by  text,
+    -- Whether another's mark has changed while this server was watching, so that this one is a copy.
+    is_displaced  boolean NOT NULL DEFAULT false
+);
+COMMENT ON TABLE coldfront.published_table IS 'The snapshot of each table that other engines read from its bucket';
+
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.offloaded_table, coldfront.published_table TO coldfront_admin;
+GRANT SELECT, UPDATE ON coldfront.offload_bucket TO coldfront_admin;
+GRANT SELECT ON coldfront.offload_policy TO coldfront_admin;

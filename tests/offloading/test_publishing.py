@@ -1,0 +1,131 @@
+"""Tests that other engines read a published table with nothing but its bucket, or through the endpoint."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+
+import pytest
+import recovery
+from buckets import add_file, create_events, create_files, offload
+from published import location_of, read_with_duckdb, read_with_pyiceberg, s3_properties
+from pyiceberg.exceptions import RESTError
+from rest_endpoint import PASSWORD, running
+from stack import wait_until
+from stored import change
+from warehouse import clone, findings, maintain, started
+
+pytestmark = pytest.mark.coldfront
+SITE_SETTINGS = {"coldfront.maintenance_naptime": "1s"}
+HOURLY = "publish => '1 hour'"
+
+
+def twin_rows(db, name):
+    return db.execute(f"SELECT id, n, v FROM {name}_was ORDER BY id").fetchall()
+
+
+def test_a_table_outlives_its_cluster(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+    with keyed_site.connect() as db:
+        create_events(db, "events")
+        create_files(db, "facts")
+        for name in "events", "facts":
+            change(db, name, "UPDATE {} SET v = 'changed' WHERE id % 400 = 0", "DELETE FROM {} WHERE id = 7")
+            db.execute("SELECT coldfront.drain(%s)", [name])
+        messages = offload(db, bucket, more=HOURLY)
+        (cold,) = db.execute("SELECT cold_rows FROM coldfront.status WHERE relation = 'events'::regclass").fetchone()
+        assert cold > 5000
+        expected = {location_of(db, "facts"): twin_rows(db, "facts"), location_of(db, "events"): twin_rows(db, "events")[:cold]}
+    recovery.discard(keyed_site.pg)
+    for location, rows in expected.items():
+        assert [message for message in messages if location in message]
+        assert read_with_duckdb(bucket_store, location) == read_with_pyiceberg(bucket_store, location) == rows
+
+
+def test_a_later_snapshot_uploads_only_what_has_changed(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+    with keyed_site.connect() as db:
+        create_files(db, "facts")
+        offload(db, bucket, more=HOURLY, min_size="1 GB")
+        location, before = location_of(db, "facts"), bucket_store.objects(bucket)
+        offload(db, bucket, more=HOURLY, min_size="1 GB")
+        assert bucket_store.objects(bucket) == before
+        add_file(db, "facts", 10_000)
+        offload(db, bucket, more=HOURLY, min_size="1 GB")
+        assert len([url for url in bucket_store.objects(bucket).keys() - before if url.endswith(".parquet")]) == 1
+        assert read_with_duckdb(bucket_store, location) == twin_rows(db, "facts")
+        for statement in "DELETE FROM {} WHERE id % 3 = 0", "ALTER TABLE {} ADD extra int DEFAULT 5", "TRUNCATE {}":
+            change(db, "facts", statement)
+            db.execute("SELECT coldfront.drain('facts')")
+            maintain(keyed_site.pg, db, "public.facts")
+            offload(db, bucket, more=HOURLY)
+            assert read_with_duckdb(bucket_store, location) == read_with_pyiceberg(bucket_store, location) == twin_rows(db, "facts"), statement
+
+
+def test_maintenance_renews_the_snapshot_and_a_copy_leaves_it_alone(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+    with keyed_site.connect() as db:
+        create_files(db, "facts")
+        offload(db, bucket, more="publish => '1 second'")
+        location = location_of(db, "facts")
+        with started(clone(keyed_site.pg, "staging")) as staging:
+            staging.execute("UPDATE facts SET v = 'masked'")
+            staging.execute("SELECT coldfront.drain('facts')")
+            add_file(db, "facts", 10_000)
+            wait_until("the new rows", lambda: read_with_duckdb(bucket_store, location) == twin_rows(db, "facts"), 90, keyed_site.pg.log)
+            ((_, problem, remedy),) = wait_until("the copy to notice", lambda: findings(staging, "buckets"), 90)
+            assert "another server publishes it" in problem
+            assert read_with_duckdb(bucket_store, location) == twin_rows(db, "facts")
+            staging.execute(remedy)
+            assert findings(staging, "buckets") == []
+
+
+def test_an_original_that_was_silent_takes_its_table_back(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+
+    def set_maintenance(value):
+        db.execute(f"ALTER SYSTEM SET coldfront.auto_maintenance = {value}")
+        db.execute("SELECT pg_reload_conf()")
+
+    with keyed_site.connect() as db:
+        create_files(db, "facts")
+        offload(db, bucket, more="publish => '1 second'")
+        location, copy = location_of(db, "facts"), clone(keyed_site.pg, "staging")
+        set_maintenance("off")
+        with started(copy) as staging:
+            staging.execute("TRUNCATE facts")
+            wait_until("the copy to take over", lambda: read_with_duckdb(bucket_store, location) == [], 90, copy.log)
+            set_maintenance("on")
+            wait_until("the copy to yield", lambda: findings(staging, "buckets"), 90, copy.log)
+            wait_until("the rows", lambda: read_with_duckdb(bucket_store, location) == twin_rows(db, "facts"), 90, keyed_site.pg.log)
+            assert findings(db, "buckets") == []
+
+
+@pytest.mark.parametrize("event", ["failover", "crash"])
+def test_a_successor_goes_on_publishing(keyed_site, bucket_store, event):
+    bucket = bucket_store.new_bucket()
+    with recovery.followed_by_failover(keyed_site) if event == "failover" else nullcontext(), keyed_site.connect() as db:
+        create_files(db, "facts")
+        offload(db, bucket, more="publish => '1 second'")
+    keyed_site.pg.kill()
+    keyed_site.pg.start()
+    with keyed_site.connect() as db:
+        add_file(db, "facts", 10_000)
+        wait_until("the new rows", lambda: read_with_duckdb(bucket_store, location_of(db, "facts")) == twin_rows(db, "facts"), 120, keyed_site.pg.log)
+
+
+def test_the_endpoint_serves_the_published_snapshot_or_says_why_not(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+    with keyed_site.connect() as db, running(keyed_site.pg) as endpoint:
+        create_files(db, "facts")
+        db.execute(f"CREATE ROLE analyst LOGIN PASSWORD '{PASSWORD}'; GRANT SELECT ON facts TO analyst")
+        catalog = endpoint.pyiceberg(**s3_properties(bucket_store))
+        catalog.load_table("public.facts")
+        assert [message for message in offload(db, bucket) if "unless it is published" in message]
+        with pytest.raises(RESTError, match="has not been published"):
+            catalog.load_table("public.facts")
+        offload(db, bucket, more=HOURLY)
+        table = catalog.load_table("public.facts")
+        assert all(task.file.file_path.startswith(bucket) for task in table.scan().plan_files())
+        assert sorted(tuple(row.values()) for row in table.scan().to_arrow().to_pylist()) == twin_rows(db, "facts")
+        offload(db, None)
+        assert catalog.load_table("public.facts").scan().to_arrow().num_rows == len(twin_rows(db, "facts"))

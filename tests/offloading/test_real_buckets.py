@@ -1,0 +1,164 @@
+"""Tests offloading to Azure and Google Cloud Storage, and buckets with Object Lock, archive classes, disabled keys or a distance."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import recovery
+from azurite import running_azurite
+from bare import Bare
+from buckets import create_events, create_files, empty_caches, large_files, offload, rounds, stub_files
+from cloud import KEY, REGION, SECRET, store_error
+from conftest import SCRATCH
+from probe import describe, fails
+from stack import wait_until
+from stored import change, differences
+from warehouse import findings, maintain, started
+
+pytestmark = pytest.mark.coldfront
+
+
+def offload_and_restore(site, bucket):
+    """The main case: files leave, are rewritten and return, and an earlier backup stays whole."""
+    with site.connect() as db:
+        create_events(db, "events")
+        offload(db, bucket, more="publish => '1 hour'")
+        assert large_files(site.pg) == []
+        assert all(url.startswith(bucket) for url in stub_files(site.pg).values())
+        backup = recovery.base_backup(site)
+    empty_caches(site.pg)
+    with site.connect() as db:
+        change(db, "events", "DELETE FROM {} WHERE id % 3 <> 0")
+        db.execute("SELECT coldfront.drain('events')")
+        maintain(site.pg, db, "public.events")
+        recovery.run_program(site.pg, "compactor", "verify", "--checksums")
+        (today,) = db.execute("SELECT current_date::text").fetchone()
+        assert "removed 0 objects" in recovery.run_program(site.pg, "compactor", "expire-bucket", "--oldest-backup", today).stdout
+        offload(db, None)
+        assert differences(db, "events") == db.execute("SELECT * FROM coldfront.check('1 min')").fetchall() == []
+    with started(backup) as restored:
+        assert differences(restored, "events") == []
+
+
+def test_azure(bucket_store, tmp_path):
+    with running_azurite(tmp_path) as azure, Bare(SCRATCH / f"offload-azure-{os.getpid()}") as site:
+        with site.connect() as db:
+            db.execute("SELECT coldfront.set_storage_secret_azure(%s)", [azure.connection_string()])
+        offload_and_restore(site, f"az://{azure.container}/cold")
+
+
+def test_google_cloud_storage_with_the_identity_of_the_machine(keyed_site, bucket_store):
+    with keyed_site.connect() as db:
+        db.execute("SELECT coldfront.set_storage_secret_identity('gcp', %s, NULL, %s)", [REGION, bucket_store.cloud.store.url])
+    offload_and_restore(keyed_site, bucket_store.new_bucket().replace("s3:", "gs:"))
+
+
+def locked_bucket(store):
+    bucket = store.new_bucket(ObjectLockEnabledForBucket=True)
+    rule = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}}
+    store.cloud.s3.put_object_lock_configuration(Bucket=bucket.split("/")[2], ObjectLockConfiguration=rule)
+    return bucket
+
+
+def require_digest(request):
+    """S3 refuses this in a bucket with a default retention, whereas MinIO does not always."""
+    has_digest = any(name.lower() == "content-md5" or name.lower().startswith("x-amz-checksum-") for name in request.headers)
+    return store_error(400, "InvalidRequest") if request.method == "PUT" and not has_digest else None
+
+
+def test_a_bucket_with_a_default_retention(keyed_site, bucket_store):
+    with bucket_store.failing(require_digest):
+        offload_and_restore(keyed_site, locked_bucket(bucket_store))
+
+
+def warehouse_in(bucket, **settings):
+    return Bare(SCRATCH / f"s3-warehouse-{os.getpid()}", **{"coldfront.warehouse": bucket, **settings})
+
+
+def test_a_warehouse_with_a_default_retention_takes_small_and_multipart_uploads(bucket_store):
+    with bucket_store.failing(require_digest), warehouse_in(locked_bucket(bucket_store)) as site, site.connect() as db:
+        db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [KEY, SECRET, bucket_store.url])
+        create_files(db, "facts")
+        change(db, "facts", "INSERT INTO {} SELECT i, 0, (SELECT string_agg(md5(i || '-' || n), '') FROM generate_series(1, 100) AS n) FROM generate_series(10000, 22000) AS i")
+        db.execute("SELECT coldfront.drain('facts')")
+        assert [request for request in bucket_store.seen if "partNumber" in request.query]
+        assert differences(db, "facts") == []
+
+
+@pytest.mark.parametrize("place", ["offloaded", "warehouse"])
+@pytest.mark.parametrize(("status", "code", "problem", "remedy"), [(403, "InvalidObjectState", "archive class", "Restore the object"), (400, "KMS.DisabledException", "encryption key", "Enable the key")])
+def test_an_object_that_cannot_be_read_is_reported_with_its_cause(bucket_store, place, status, code, problem, remedy):
+    bucket = bucket_store.new_bucket()
+    with warehouse_in(bucket if place == "warehouse" else "") as site:
+        with site.connect() as db:
+            db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [KEY, SECRET, bucket_store.url])
+            create_files(db, "facts")
+            if place == "offloaded":
+                offload(db, bucket)
+        empty_caches(site.pg)
+
+        def respond(request):
+            if not request.path.endswith(".parquet"):
+                return None
+            # S3 answers HEAD for an archived object, and gives no body with any error of that method.
+            if request.method == "HEAD" and code == "InvalidObjectState":
+                _, headers, _ = bucket_store.forward(request)
+                return 200, {**headers, "X-Amz-Storage-Class": "DEEP_ARCHIVE"}, b""
+            return store_error(status, code)
+
+        with bucket_store.failing(respond), site.connect() as db:
+            message = describe(fails(db, "SELECT sum(length(v)) FROM facts", "57000"))
+            assert (problem in message, remedy in message, "credentials" in message) == (True, True, False)
+            assert [found for found in db.execute("SELECT severity, problem, remedy FROM coldfront.check('1 min')") if found[0] == "error" and problem in found[1]]
+            assert recovery.run_program(site.pg, "compactor", "verify", check=False).returncode != 0
+        with site.connect() as db:
+            assert differences(db, "facts") == db.execute("SELECT * FROM coldfront.check('1 min')").fetchall() == []
+
+
+def test_check_reports_a_warehouse_that_refuses_the_marks(bucket_store):
+    with warehouse_in(bucket_store.new_bucket(), **{"coldfront.mark_interval": "1s"}) as site, site.connect() as db:
+        db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [KEY, SECRET, bucket_store.url])
+        create_files(db, "facts")
+        with bucket_store.failing(lambda request: store_error(403, "AccessDenied") if request.method == "PUT" else None):
+            wait_until("the finding", lambda: "its mark could not be written" in str(findings(db, "copies")), 60)
+        wait_until("the next mark", lambda: findings(db, "copies") == [], 60)
+
+
+def test_a_warehouse_in_a_bucket_warns_that_backups_outlive_the_window(bucket_store):
+    archiving = {"archive_mode": "on", "archive_command": "true"}
+    with warehouse_in(bucket_store.new_bucket(), **archiving) as site:
+        with site.connect() as db:
+            db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [KEY, SECRET, bucket_store.url])
+            messages = []
+            db.add_notice_handler(lambda notice: messages.append(notice.message_primary))
+            create_events(db, "events")
+            assert len([message for message in messages if "cannot read the cold rows once it is 7 days old" in message]) == 1
+            assert "recovery_window" in str(findings(db, "protection"))
+            db.execute("ALTER SYSTEM SET coldfront.recovery_window = 0")
+            db.execute("SELECT pg_reload_conf()")
+            wait_until("the setting", lambda: "recovery_window" not in str(findings(db, "protection")))
+            backup = recovery.base_backup(site)
+            change(db, "events", "DELETE FROM {} WHERE id % 2 = 0")
+            db.execute("SELECT coldfront.drain('events')")
+            maintain(site.pg, db, "public.events")
+        with started(backup) as restored:
+            assert "recover it to a later one" in describe(fails(restored, "SELECT sum(length(v)) FROM events", "58030"))
+            found = restored.execute("SELECT problem, remedy FROM coldfront.check('1 min') WHERE severity = 'error'").fetchall()
+            assert found
+            assert all("Replay more WAL" in problem and "drop" not in remedy.lower() for problem, remedy in found), found
+
+
+def test_one_row_by_its_key_takes_three_round_trips_with_an_empty_cache(keyed_site, bucket_store):
+    with keyed_site.connect() as db:
+        create_events(db, "events", rows=300_000)
+        db.execute("SELECT coldfront.prewarm('events_pkey')")
+        offload(db, bucket_store.new_bucket())
+        assert large_files(keyed_site.pg) == []
+    empty_caches(keyed_site.pg)
+    with keyed_site.connect() as db, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(bucket_store, "delay_s", 0.3)
+        bucket_store.times.clear()
+        query = "SELECT * FROM {} WHERE id = 123456"
+        assert db.execute(query.format("events")).fetchall() == db.execute(query.format("events_was")).fetchall()
+        assert 1 <= rounds(bucket_store.times) <= 3, [(request.method, request.headers["Range"]) for request in bucket_store.seen[-len(bucket_store.times) :]]
