@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import random
+import re
+import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import date
 from pathlib import Path
 
 import journal
 import probe
 import psutil
+import psycopg
 import recovery
+from buckets import expire_bucket, offload
+from cloud import store_error
 from installation import OWNER, Installation
 from life_tables import RETENTION_DAYS, STEP_DAYS_MAX, TABLES, Table
 from stack import Postgres
+from warehouse import maintain
 
 ROLLUP = "SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS n, sum(amount) AS total FROM {} GROUP BY 1"
 TIERED = [table for table in TABLES if table.tiering]
@@ -28,6 +35,9 @@ BULK = """
                        FROM generate_series(1, 70000) AS i"""
 BULK_DIGEST = "SELECT count(*), sum(id), sum(hashtext(body)::bigint) FROM bulk"
 LACK_OF_SPACE = "needs about .* on the disk of"
+OFFLOADED_SIZE = "2 kB"
+# The clock has jumped by weeks in the middle of an upload.
+OVERDUE_UPLOAD = "has left no recent list of its objects"
 ERRORS = "SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'"
 
 
@@ -35,6 +45,7 @@ ERRORS = "SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'"
 class Backup:
     server: Postgres
     offset_s: int
+    began: date
 
 
 @dataclass
@@ -48,6 +59,7 @@ class Scene:
     copies: list[str] = field(default_factory=list)
     wants_recovery: bool = False
     is_disrupted: bool = False
+    removed_objects: int = 0
 
 
 @dataclass(frozen=True)
@@ -159,9 +171,10 @@ def dump(scene: Scene, chance: random.Random, _: Table) -> None:
 
 @action()
 def backup(scene: Scene, _chance: random.Random, _table: Table) -> None:
+    began = scene.site.clock.now().date()
     server = scene.site.base_backup()
     # The clock may have stepped meanwhile, and check() reports one that is behind what the backup has recorded.
-    scene.backups.append(Backup(server, scene.site.clock.offset_s))
+    scene.backups.append(Backup(server, scene.site.clock.offset_s, began))
 
 
 @action(weight=1)
@@ -230,6 +243,50 @@ def outage(scene: Scene, chance: random.Random, _: Table) -> None:
             engine.suspend()
             time.sleep(chance.uniform(1, 5))
             engine.resume()
+
+
+@action(weight=4)
+def offloading(scene: Scene, chance: random.Random, table: Table) -> None:
+    bucket = chance.choice([*scene.site.buckets, scene.site.buckets[0], None])
+    more = chance.choice(["", "", "older_than => '100 days'", "publish => '1 day'"]) if bucket else ""
+    with scene.site.connect() as db:
+        offload(db, bucket, chance.choice([None, table.name]), more, OFFLOADED_SIZE)
+
+
+@action(disrupts=True, weight=1)
+def store_outage(scene: Scene, chance: random.Random, _: Table) -> None:
+    """The servers retry for some seconds, so only the longer outages reach a statement."""
+    response = chance.choice([store_error(500, "InternalError"), store_error(503, "ServiceUnavailable")])
+    with scene.site.store.failing(lambda _: response):
+        time.sleep(chance.uniform(1, 12))
+
+
+@action(weight=1)
+def staging(scene: Scene, chance: random.Random, _: Table) -> None:
+    """A copy with the key of its original rewrites, erases and drops what it can."""
+    site = scene.site
+    source = site.base_backup()
+    with site.restored(source, site.clock.offset_s, "immediate") as server, server.connect() as db:
+        for table in chance.sample(TABLES, 3):
+            for statement in "UPDATE {} SET note = 'masked'", "CALL coldfront.erase_deleted_rows('{}')", "DROP TABLE {} CASCADE":
+                # The table may be a view or not be tiered, and only the original is judged.
+                with suppress(psycopg.Error):
+                    db.execute(statement.format(table.name))
+        maintain(server, db, None, check=False)
+    shutil.rmtree(source.dir)
+
+
+@action(errors="has never offloaded", weight=3)
+def reclaiming(scene: Scene, _chance: random.Random, _table: Table) -> None:
+    """The DBA dismisses the servers that check() calls silent. The oldest backup is kept like a yearly one."""
+    site, today = scene.site, scene.site.clock.now().date()
+    with site.connect() as db:
+        for (remedy,) in db.execute("SELECT DISTINCT remedy FROM coldfront.check('1 min') WHERE problem ~ 'has left no list'").fetchall():
+            db.execute(remedy)
+    yearly, *others = [it.began for it in scene.backups] or [today]
+    released, site.kept_days = site.kept_days - {yearly}, site.kept_days | {yearly}
+    done = expire_bucket(site.pg, "--oldest-backup", min([today, *others]), "--keep-at", yearly, *(f"--release={day}" for day in released))
+    scene.removed_objects += sum(map(int, re.findall(r"removed (\d+) objects", done.stdout)))
 
 
 @action(errors=f"{OVERTAKEN}|another program may be about to commit", weight=20)

@@ -1,28 +1,25 @@
-"""The servers of a production site: a primary, its standby and a WAL archive, with the shipped settings and a stepped clock."""
+"""The servers of a production site: a primary, its standby, a WAL archive and two buckets, with the shipped settings and a stepped clock."""
 
 from __future__ import annotations
 
 import itertools
 import re
 import shutil
-import struct
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import UTC, datetime
+from datetime import date
 from pathlib import Path
 
 import psycopg
 import recovery
 import small_disks
 from bare import Bare
-from stack import PG_HOME, Postgres, wait_until
+from buckets import Store, bucket_and_key
+from stack import Postgres, wait_until
+from stepped_clock import Clock, set_back
 
 OWNER = "app"
-DAY_S = 86400
-# The clock begins in the past and never passes the real time. The kernel dates files by its own clock, and the compactor would
-# otherwise take the files of a running transaction for old orphans.
 LIFE_DAYS_MAX = 4 * 365
 DISK_MB, SMALL_WAL = 1600, {"max_wal_size": "96MB", "min_wal_size": "96MB"}
 # PostgreSQL gives no SQLSTATE to an archive or restore command that a crash of the server has ended.
@@ -35,26 +32,8 @@ def allow_connections(server: Postgres) -> None:
         db.execute(f"ALTER DATABASE {server.dbname} ALLOW_CONNECTIONS true")
 
 
-class Clock:
-    """The wall clock of the servers whose environment has `variables`."""
-
-    def __init__(self, library: Path, file: Path, offset_s: int) -> None:
-        self.library, self.file, self.offset_s = library, file, offset_s
-        self.variables = {"LD_PRELOAD": str(library), "COLDFRONT_CLOCK_FILE": str(file)}
-        file.write_bytes(struct.pack("q", offset_s))
-
-    def now(self) -> datetime:
-        return datetime.fromtimestamp(int(time.time()) + self.offset_s, UTC)
-
-    def step(self, days: int) -> None:
-        self.offset_s = min(0, self.offset_s + days * DAY_S)
-        # The servers have mapped the file, so it must not be truncated.
-        with self.file.open("r+b") as file:
-            file.write(struct.pack("q", self.offset_s))
-
-
 class Installation(Bare):
-    def __init__(self, directory: Path, has_small_disks: bool = False) -> None:
+    def __init__(self, directory: Path, store: Store, has_small_disks: bool = False) -> None:
         archive = directory / "pg/archive"
         super().__init__(
             directory,
@@ -74,15 +53,10 @@ class Installation(Bare):
             **(SMALL_WAL if has_small_disks else {}),
         )
         self.archive, self.numbers = archive, itertools.count()
-        library = directory / "stepped_clock.so"
-        subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, Path(__file__).parents[2] / "lib/stepped_clock.c"], check=True)
-        self.clock = Clock(library, directory / "clock", -LIFE_DAYS_MAX * DAY_S)
-        self.pg.variables = self.clock.variables
-        # The server starts the engine without LD_PRELOAD, and snapshots with the real time would never expire.
-        engine = directory / "engine"
-        engine.write_text(f'#!/bin/sh\nLD_PRELOAD={library} exec {PG_HOME}/bin/coldfront-engine "$@"\n')
-        engine.chmod(0o755)
-        self.pg.settings["coldfront.engine_path"] = str(engine)
+        self.store, self.buckets = store, [store.new_bucket(), store.new_bucket()]
+        # The days of the backups that expire-bucket has been asked to keep.
+        self.kept_days: set[date] = set()
+        self.clock = set_back(self, LIFE_DAYS_MAX)
         self.port, self.standby = self.pg.port, None
         self.logs = {self.pg.log: 0}
         self.has_small_disks, self.disks, self.mounts = has_small_disks, {}, ExitStack()
@@ -93,6 +67,7 @@ class Installation(Bare):
         super().__enter__()
         with self.connect() as db:
             db.execute(f"CREATE ROLE {OWNER} LOGIN; GRANT CREATE ON SCHEMA public TO {OWNER}")
+            self.store.give_key(db)
         if self.has_small_disks:
             # Each standby gets a disk of its own, so this moves the primary to one.
             self.repair()
@@ -187,6 +162,21 @@ class Installation(Bare):
             yield server
         finally:
             recovery.discard(server)
+
+    def lists(self) -> set[str]:
+        return {url for bucket in self.buckets for url in self.store.objects(bucket, "servers")}
+
+    @contextmanager
+    def leaving_no_lists(self) -> Iterator[None]:
+        """Removes the lists of the servers that the block restores. Those would protect the objects of a backup in its place."""
+        before = self.lists()
+        yield
+        new = self.lists() - before
+        with self.connect() as db:
+            own = [f"/{server}/" for (server,) in db.execute("SELECT server FROM coldfront.buckets")]
+        for url in new:
+            if not any(name in url for name in own):
+                self.store.cloud.s3.delete_object(**bucket_and_key(url))
 
     def crashes(self) -> list[str]:
         """Returns the crashes and internal errors that any server has logged since the last call."""

@@ -22,6 +22,7 @@ import random
 import re
 import shutil
 import sys
+import tempfile
 import threading
 import time
 import traceback
@@ -38,16 +39,19 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lib"))
 import fresh_cluster
 import journal
 import life_tables
-from actions import ACTIONS, BULK, BULK_DIGEST, ERRORS, LACK_OF_SPACE, ROLLUP, TIERED, Action, Backup, Scene, tiering_call
+from actions import ACTIONS, BULK, BULK_DIGEST, ERRORS, LACK_OF_SPACE, OFFLOADED_SIZE, OVERDUE_UPLOAD, ROLLUP, TIERED, Action, Backup, Scene, tiering_call
+from buckets import Store, offload, running_store
 from installation import LIFE_DAYS_MAX, Installation, allow_connections
 from life_tables import TABLES, USED_DAYS, Table
+from published import read_with_duckdb
 from stack import LOCAL, Postgres, StackError, wait_until
 
 RETRIED = {"40001", "40P01", "55P03"}
 RETRIED_MESSAGES = "could not serialize access|deadlock detected"
 # None stands for a lost connection.
-AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
-BACKUPS_KEPT, ATTEMPTS_MAX = 2, 8
+AFTER_DISRUPTION = {None, "08001", "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
+# The oldest backup stays until it is a year old.
+BACKUPS_KEPT, BACKUP_AGE_MAX, ATTEMPTS_MAX = 2, timedelta(days=365), 8
 # The parts in which the messages of one cause differ.
 VARYING = rf"\S*({'|'.join(table.name for table in TABLES)})\S*|\S*[\d/]\S*"
 
@@ -56,9 +60,9 @@ class Life:
     def __init__(self, site: Installation, oracle: journal.Oracle, seed: int, actions: list[Action], report: Report) -> None:
         self.site, self.oracle, self.chance, self.actions, self.report = site, oracle, random.Random(seed), actions, report
         self.backups: list[Backup] = []
-        self.bulk_digest, self.is_squeezed = None, False
+        self.bulk_digest, self.is_squeezed, self.has_jump = None, False, False
 
-    def begin(self) -> None:
+    def begin(self, is_offloaded: bool) -> None:
         now = self.site.clock.now()
         with self.site.as_owner() as db, self.site.connect() as admin:
             db.execute(journal.CREATE)
@@ -72,6 +76,8 @@ class Life:
             if self.site.has_small_disks:
                 db.execute(BULK)
                 self.bulk_digest = db.execute(BULK_DIGEST).fetchone()
+            if is_offloaded:
+                offload(admin, self.site.buckets[0], min_size=OFFLOADED_SIZE)
             for table in TIERED:
                 db.execute(tiering_call(table, 30))
                 db.execute(f"CALL coldfront.archive_now('{table.name}')")
@@ -90,6 +96,7 @@ class Life:
         self.report.history.append(f"{self.site.clock.now():%Y-%m-%d}: " + ", ".join(f"{it.name}({table.name})" for it, table in chosen))
         print(self.report.history[-1], flush=True)
         scene.is_disrupted = any(it.disrupts for it, _ in chosen)
+        self.has_jump = any(it.name == "weeks" for it, _ in chosen)
         allowed = RETRIED | (AFTER_DISRUPTION if scene.is_disrupted else set())
         # One writer keeps to the tables on which the DBA is working.
         targets = [TABLES, [table for _, table in chosen]]
@@ -115,6 +122,8 @@ class Life:
     def tolerating(self, who: str, allowed: set[str | None], messages: str | None = None):
         if self.is_squeezed and who != "application":
             messages = "|".join(filter(None, [messages, LACK_OF_SPACE]))
+        if self.has_jump and who != "application":
+            messages = "|".join(filter(None, [messages, OVERDUE_UPLOAD]))
         try:
             yield
         except psycopg.Error as error:
@@ -166,11 +175,14 @@ class Life:
             self.patiently(lambda: self.compare_rollups(db))
             if site.has_small_disks:
                 assert db.execute(BULK_DIGEST).fetchone() == self.bulk_digest, "the rows of bulk have changed"
-        if scene.is_disrupted or self.is_squeezed:
+        if scene.is_disrupted or self.is_squeezed or self.has_jump:
             # check() rightly reports the work that has failed, until the server has repeated it.
             wait_until("the server to recover by itself", lambda: self.assert_healthy(site.pg, site.pg.dbname) or True, 180)
         self.assert_healthy(site.pg, site.pg.dbname)
-        self.verify_copies(scene, has_failed_over)
+        self.report.removed_objects += scene.removed_objects
+        self.read_publications()
+        with site.leaving_no_lists():
+            self.verify_copies(scene, has_failed_over)
         assert not (crashes := site.crashes()), "\n".join(crashes)
 
     def reopen(self) -> None:
@@ -201,6 +213,15 @@ class Life:
                 found = db.execute(f"SELECT * FROM {table.name}_daily {recent}", prepare=False).fetchall()
                 assert found == expected, f"the rollup of {table.name} differs in {sorted(set(found) ^ set(expected))[:4]}"
 
+    def read_publications(self) -> None:
+        """A published snapshot lags behind its table, but must have all its objects."""
+        with self.site.connect() as db:
+            locations = db.execute("SELECT published_location FROM coldfront.offload_status WHERE published_location IS NOT NULL").fetchall()
+        for (location,) in locations:
+            keys = read_with_duckdb(self.site.store, location, "id")
+            assert len(keys) == len(set(keys)), f"{location} has a row twice"
+            self.report.compared["a published table"] += 1
+
     def assert_healthy(self, server: Postgres, database: str) -> None:
         with server.connect(dbname=database) as db:
             assert not (errors := db.execute(ERRORS).fetchall()), f"check() reports {errors} in {server.dir}"
@@ -229,11 +250,13 @@ class Life:
             for (name,) in admin.execute("SELECT datname FROM pg_database WHERE datname LIKE 'copy%'").fetchall():
                 admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
         while len(self.backups) > BACKUPS_KEPT:
-            shutil.rmtree(self.backups.pop(0).server.dir)
+            is_too_old = site.clock.now().date() - self.backups[0].began > BACKUP_AGE_MAX
+            shutil.rmtree(self.backups.pop(0 if is_too_old else 1).server.dir)
         for backup in list(self.backups):
             try:
                 with site.restored(backup.server, backup.offset_s, "immediate") as server:
                     self.verify_copy(server, site.pg.dbname, "a backup")
+                self.report.backup_days = max(self.report.backup_days, (site.clock.now().date() - backup.began).days)
             except excused:
                 self.backups.remove(backup)
         if has_failed_over and self.report.history[-1].count("backup(") and self.backups:
@@ -250,7 +273,7 @@ class Life:
 class Report:
     def __init__(self) -> None:
         self.history: list[str] = []
-        self.rounds = self.transactions = self.days = 0
+        self.rounds = self.transactions = self.days = self.backup_days = self.removed_objects = 0
         self.begun, self.completed, self.overlaps, self.compared = Counter(), Counter(), Counter(), Counter()
         self.errors = Counter()
 
@@ -272,19 +295,20 @@ class Report:
         for (who, state, message), count in sorted(self.errors.items()):
             print(f"{who:12}{state:13}{count:5}  {message}")
         print("compared:", ", ".join(f"{what} {count} times" for what, count in sorted(self.compared.items())) or "no copies")
+        print(f"the oldest backup was restored after {self.backup_days} days, and expire-bucket removed {self.removed_objects} objects")
 
 
-def live(seed: int, rounds: int, deadline: float, actions: list[Action], report: Report, has_small_disks: bool) -> None:
+def live(seed: int, rounds: int, deadline: float, actions: list[Action], report: Report, store: Store, has_small_disks: bool) -> None:
     directory = LOCAL / "tests" / f"life-{os.getpid()}-{seed % 1000}"
     report.history = [f"seed {seed}"]
-    with Installation(directory, has_small_disks) as site:
+    with Installation(directory, store, has_small_disks) as site:
         plain = Postgres(directory / "pg/plain", site.run_dir, {}, {"shared_preload_libraries": "", "fsync": "off", "shared_buffers": "16MB"})
         fresh_cluster.init(plain)
         try:
             plain.start()
             with plain.connect(dbname="postgres") as db:
                 life, first_day = Life(site, journal.Oracle(db), seed, actions, report), site.clock.now()
-                life.begin()
+                life.begin(is_offloaded=seed % 2 == 1 and ACTIONS["offloading"] in actions)
                 for _ in itertools.takewhile(lambda _: time.monotonic() < deadline, range(rounds)):
                     life.play_round()
                     report.rounds += 1
@@ -309,10 +333,11 @@ def main() -> int:
     actions, report = [ACTIONS[name] for name in options.actions.split(",") if name != left_out], Report()
     deadline, has_failed = time.monotonic() + (options.seconds or float("inf")), False
     try:
-        for seed in itertools.count(options.seed):
-            live(seed, options.rounds, deadline, actions, report, options.small_disks)
-            if not options.seconds or time.monotonic() > deadline:
-                break
+        with tempfile.TemporaryDirectory() as directory, running_store(Path(directory), has_other_clocks=True) as store:
+            for seed in itertools.count(options.seed):
+                live(seed, options.rounds, deadline, actions, report, store, options.small_disks)
+                if not options.seconds or time.monotonic() > deadline:
+                    break
         assert not (idle := report.idle_actions()), f"these actions have never completed: {idle}"
     except Exception:
         traceback.print_exc()
