@@ -31,7 +31,10 @@ const UPLOAD_AGE: Duration = Duration::from_secs(3600);
 pub fn has_own_name(url: &str) -> bool {
     let name = url.rsplit('/').next().unwrap_or_default();
     let is_random = |id: &str| Uuid::try_parse(id).is_ok_and(|id| id.get_version() == Some(Version::Random));
+    // A relocation names its copies by a hash, and leaves those of the one before it behind.
+    let relocated = name.strip_suffix("-m0.avro").or_else(|| name.strip_suffix("-deletes.parquet"));
     name.ends_with(".metadata.json")
+        || relocated.is_some_and(|hash| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
         || name.ends_with(".avro") && (name.starts_with("snap-") || name.starts_with("history-"))
         || name.get(..36).is_some_and(is_random) && (name.ends_with(".parquet") || name.ends_with(".avro"))
 }
@@ -184,6 +187,7 @@ mod tests {
         {
             assert!(!has_own_name(&format!("s3://b/t/{}", other.replace("{}", &id.to_string()))), "{other}");
         }
+        assert!(has_own_name("/w/t/0e82da6e3a4a1b641a650b9914260e1a-m0.avro"));
         assert!(!has_own_name("s3://b/t/data/01912345-6789-7abc-8def-0123456789ab.parquet"));
     }
 }
