@@ -131,10 +131,10 @@ def offload(db: psycopg.Connection, bucket: str | None, table: str | None = None
     return messages
 
 
-def expire_bucket(server: Postgres, *options: object, check: bool = True, has_key: bool = True) -> subprocess.CompletedProcess:
+def expire_bucket(server: Postgres, *options: object, check: bool = True, has_key: bool = True, **user: int) -> subprocess.CompletedProcess:
     """Runs the command as a backup job does, with a key that may delete."""
     dsn = f"postgres://{server.user}@127.0.0.1:{server.port}/{server.dbname}"
-    account = server.run_as()
+    account = server.run_as() | user
     account["env"] = {name: value for name, value in account["env"].items() if not name.startswith("AWS_")}
     account["env"] |= {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET} if has_key else {}
     command = [PG_HOME / "bin/coldfront-compactor", "--dsn", dsn, "expire-bucket", *map(str, options)]

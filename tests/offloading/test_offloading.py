@@ -236,6 +236,16 @@ def test_hot_rows_do_not_need_the_bucket(keyed_site, bucket_store):
         assert differences(db, "events") == []
 
 
+def test_a_table_that_is_restored_after_a_drop_says_that_it_has_no_policy(keyed_site, bucket_store):
+    with keyed_site.connect() as db:
+        create_files(db, "facts")
+        offload(db, bucket_store.new_bucket(), "facts")
+        db.execute("DROP TABLE facts")
+        db.execute("SELECT coldfront.undrop_table('public', 'facts')")
+        assert db.execute("SELECT bucket, bucket_bytes > 0, trouble ~ 'no policy' FROM coldfront.offload_status").fetchall() == [(None, True, True)]
+        assert differences(db, "facts") == []
+
+
 def test_an_erasure_names_the_objects_that_keep_the_rows(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db:

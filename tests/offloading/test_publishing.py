@@ -30,7 +30,7 @@ def test_a_table_outlives_its_cluster(keyed_site, bucket_store):
         create_files(db, "facts")
         for name in "events", "facts":
             change(db, name, "UPDATE {} SET v = 'changed' WHERE id % 400 = 0", "DELETE FROM {} WHERE id = 7")
-            db.execute("SELECT coldfront.drain(%s)", [name])
+        db.execute("SELECT coldfront.drain('events')")
         messages = offload(db, bucket, more=HOURLY)
         (cold,) = db.execute("SELECT cold_rows FROM coldfront.status WHERE relation = 'events'::regclass").fetchone()
         assert cold > 5000
@@ -59,6 +59,28 @@ def test_a_later_snapshot_uploads_only_what_has_changed(keyed_site, bucket_store
             maintain(keyed_site.pg, db, "public.facts")
             offload(db, bucket, more=HOURLY)
             assert read_with_duckdb(bucket_store, location) == read_with_pyiceberg(bucket_store, location) == twin_rows(db, "facts"), statement
+
+
+def test_an_erasure_and_a_rename_do_not_wait_for_the_period(keyed_site, bucket_store):
+    def publish_what_is_due():
+        recovery.run_program(keyed_site.pg, "compactor", "run", "--all", "--task", "offload")
+
+    with keyed_site.connect() as db:
+        db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = off")
+        db.execute("SELECT pg_reload_conf()")
+        create_files(db, "facts")
+        offload(db, bucket_store.new_bucket(), more=HOURLY)
+        location = location_of(db, "facts")
+        change(db, "facts", "DELETE FROM {} WHERE id = 1")
+        db.execute("CALL coldfront.erase_deleted_rows('facts')")
+        publish_what_is_due()
+        assert read_with_duckdb(bucket_store, location) == twin_rows(db, "facts")
+        db.execute("ALTER TABLE facts RENAME TO former; ALTER TABLE facts_was RENAME TO former_was")
+        assert location_of(db, "former") is None
+        create_files(db, "facts", files=1)
+        publish_what_is_due()
+        for name in "facts", "former":
+            assert read_with_duckdb(bucket_store, location_of(db, name)) == twin_rows(db, name)
 
 
 def test_maintenance_renews_the_snapshot_and_a_copy_leaves_it_alone(keyed_site, bucket_store):
@@ -127,5 +149,11 @@ def test_the_endpoint_serves_the_published_snapshot_or_says_why_not(keyed_site, 
         table = catalog.load_table("public.facts")
         assert all(task.file.file_path.startswith(bucket) for task in table.scan().plan_files())
         assert sorted(tuple(row.values()) for row in table.scan().to_arrow().to_pylist()) == twin_rows(db, "facts")
+        offload(db, None)
+        offload(db, bucket, "facts")
+        db.execute("DROP TABLE facts")
+        db.execute("SELECT coldfront.undrop_table('public', 'facts'); GRANT SELECT ON facts TO analyst")
+        with pytest.raises(RESTError, match="has not been published"):
+            catalog.load_table("public.facts")
         offload(db, None)
         assert catalog.load_table("public.facts").scan().to_arrow().num_rows == len(twin_rows(db, "facts"))

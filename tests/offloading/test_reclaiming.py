@@ -43,10 +43,10 @@ class Site(Bare):
     def wait_days(self, days, *others):
         """The servers then leave their daily lists by themselves."""
         self.clock.step(days)
-        has_listed = "SELECT listed_at > now() - interval '1 hour' FROM coldfront.buckets"
+        has_listed = "SELECT listed_at > now() - interval '1 hour' FROM coldfront.buckets WHERE url = %s"
         for server in self.pg, *others:
             with server.connect() as db:
-                wait_until("a new list", lambda db=db: db.execute(has_listed).fetchone()[0], 60, server.log)
+                wait_until("a new list", lambda db=db: db.execute(has_listed, [self.bucket]).fetchone()[0], 60, server.log)
 
     def rewrite(self):
         """Replaces all files, and returns the objects of the new ones."""
@@ -145,12 +145,61 @@ def test_a_released_day_and_a_dismissed_server_give_up_their_objects(site):
     site.expire()
     assert first <= site.objects(), "the backups of that server keep them"
     assert "given up the backups" in site.expire("--keep-at", day - timedelta(days=100)).stderr
+    assert "in the future" in site.expire("--keep-at", "2062-01-01", check=False).stderr
     site.wait_days(20)
     site.expire("--release", day - timedelta(days=100))
     assert site.objects() == site.used()
     empty_caches(site.pg)
     with site.connect() as db:
         assert differences(db, "facts") == []
+
+
+def test_a_clone_does_not_end_the_list_of_its_stopped_original(site):
+    original, used = site.pg, site.used()
+    original.stop()
+    site.pg = clone(original, "staging")
+    site.pg.variables = site.clock.variables
+    with started(site.pg):
+        assert not used & site.rewrite()
+        for _ in range(2):
+            site.wait_days(20)
+        assert "has been silent" in site.expire().stderr
+    site.pg = original
+    assert used <= site.objects()
+
+
+def test_a_restart_keeps_the_name_of_the_lists(site):
+    site.pg.kill()
+    site.pg.start()
+    site.wait_days(2)
+    assert len({url.split("/")[-2] for url in site.store.objects(site.bucket, "servers")}) == 1
+
+
+def test_another_warehouse_setting_does_not_give_up_the_objects(site):
+    used, other = site.used(), site.pg.dir / "other"
+    with site.connect() as db:
+        db.execute(f"ALTER DATABASE coldfront SET coldfront.warehouse = '{other}'")
+    for _ in range(3):
+        site.clock.step(20)
+        with site.connect() as db:
+            db.execute("CREATE TABLE IF NOT EXISTS other USING iceberg AS SELECT 1 AS id")
+            db.execute("SELECT coldfront._plan_lists('now')")
+            db.execute("SELECT coldfront._write_lists()")
+    site.expire()
+    assert used <= site.objects()
+
+
+def test_the_backup_job_needs_neither_the_servers_files_nor_a_former_bucket(site, store):
+    former, site.bucket = site.bucket, store.new_bucket()
+    with site.connect() as db:
+        offload(db, site.bucket)
+        for url in store.cloud.keys(former):
+            store.cloud.s3.delete_object(Bucket=former.split("/")[2], Key=url)
+        store.cloud.s3.delete_bucket(Bucket=former.split("/")[2])
+        assert "has a list of the server" in str(fails(db, "SELECT coldfront.dismiss_copies(gen_random_uuid())", "42704"))
+    stranger = {"user": 54321, "group": 54321} if os.geteuid() == 0 else {}
+    done = site.expire(**stranger)
+    assert (f"{site.bucket}: removed 0" in done.stdout, "no longer uses" in done.stderr) == (True, True)
 
 
 @pytest.mark.parametrize("doubt", ["no lists", "a damaged list", "an unreadable list", "a failed listing", "a key that cannot delete", "a day in the future"])

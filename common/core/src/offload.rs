@@ -37,6 +37,8 @@ pub enum BucketRequest {
         /// The published objects, which no stub file names.
         published: Vec<String>,
     },
+    /// Returns the list that [`Self::WriteList`] would leave, without contacting the bucket.
+    Needed { published: Vec<String> },
     /// Declares that a server is gone. Returns false if it has never left a list.
     Dismiss { server: String },
 }

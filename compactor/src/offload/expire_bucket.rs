@@ -2,7 +2,7 @@
 //!
 //! [`retention`] decides. Whatever cannot be read or understood ends the command before it has removed anything.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chrono::{DateTime, NaiveDate, NaiveTime};
@@ -11,13 +11,14 @@ use coldfront_core::frame::{Lake, Storage};
 use coldfront_core::offload::Expiry;
 use coldfront_lake::Profile;
 use coldfront_lake::metadata::now_ms;
-use coldfront_lake::offload::lists::Bucket;
+use coldfront_lake::offload::lists::{Bucket, List};
 use coldfront_lake::offload::retention::{self, Kept};
 use coldfront_lake::store::Stores;
 use coldfront_program::output;
 use coldfront_program::progress::Progress;
 use futures::{StreamExt, TryStreamExt};
 use indicatif::HumanBytes;
+use sqlx::PgConnection;
 
 use crate::db::During;
 use crate::error::{Error, Result};
@@ -33,6 +34,7 @@ The key that may delete comes from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, 
 AZURE_STORAGE_CONNECTION_STRING. Without them, the command uses the database's credentials.";
 
 const CONCURRENT_LISTS: usize = 8;
+const SILENCE_MS: i64 = 7 * retention::DAY_MS;
 const REMOVE_BATCH: usize = 1000;
 
 #[derive(Debug, Clone, Args)]
@@ -72,13 +74,15 @@ fn day_of(time_ms: i64) -> NaiveDate {
 pub async fn run(args: &ExpireBucket, settings: &Settings) -> Result<()> {
     let mut connection = db::connect(settings).await?;
     let query = sqlx::query_as(
-        "SELECT (extract(epoch FROM now()) * 1000)::bigint, ARRAY(SELECT coldfront._published_objects())",
+        "SELECT coldfront._unix_ms(now()), \
+                ARRAY(SELECT url FROM coldfront.offload_bucket AS b WHERE coldfront._has_left_bucket(b))",
     );
-    let (server_ms, published): (i64, Vec<String>) =
+    let (server_ms, given_up): (i64, Vec<String>) =
         query.fetch_one(&mut connection).await.during("reading the buckets")?;
     // The keys of the objects have the server's time.
-    if start_ms(&args.oldest_backup) > server_ms.min(now_ms()) + retention::DAY_MS {
-        return Err(Error::usage(format!("--oldest-backup {} is in the future", args.oldest_backup)));
+    let is_in_future = |day: &&NaiveDate| start_ms(day) > server_ms.min(now_ms()) + retention::DAY_MS;
+    if let Some(day) = args.keep_at.iter().chain([&args.oldest_backup]).find(is_in_future) {
+        return Err(Error::usage(format!("{day} cannot be the day of a backup, because it is in the future")));
     }
     if let Some(day) = args.release.iter().find(|day| args.keep_at.contains(day)) {
         return Err(Error::usage(format!("{day} cannot be both kept and released")));
@@ -91,10 +95,25 @@ pub async fn run(args: &ExpireBucket, settings: &Settings) -> Result<()> {
         return Err(Error::usage(format!("this database has never offloaded to {which}; see coldfront.buckets")));
     }
     let stores = Arc::new(Stores::new(&lake, Profile::Batch));
+    let mut outcome = Ok(());
     for url in urls {
-        expire(&Bucket { stores: &stores, url }, args, &published).await?;
+        match expire(&mut connection, &Bucket { stores: &stores, url }, args).await {
+            // It may be gone, or need the credentials of another provider.
+            Err(error) if wanted.is_none() && given_up.contains(url) => {
+                tracing::warn!(bucket = url, "skipped a bucket that this server no longer uses: {error}");
+            }
+            Err(error) if outcome.is_err() => tracing::error!(bucket = url, "{error}"),
+            result => outcome = outcome.and(result),
+        }
     }
-    Ok(())
+    outcome
+}
+
+/// Asks the server, because a backup job runs as another user or on another machine.
+async fn needed_by_server(connection: &mut PgConnection, url: &str) -> Result<List> {
+    let query = sqlx::query_scalar::<_, String>("SELECT coldfront._needed_objects($1)::text").bind(url);
+    let text = query.fetch_one(connection).await.during(format!("asking the server what it needs in {url}"))?;
+    serde_json::from_str(&text).map_err(|error| Error::Refused(format!("the server's list is invalid: {error}")))
 }
 
 /// The endpoint and the region stay those of the database.
@@ -132,7 +151,7 @@ fn next_expiry(args: &ExpireBucket, last: Option<Expiry>) -> Expiry {
     }
 }
 
-async fn expire(bucket: &Bucket<'_>, args: &ExpireBucket, published: &[String]) -> Result<()> {
+async fn expire(connection: &mut PgConnection, bucket: &Bucket<'_>, args: &ExpireBucket) -> Result<()> {
     let (url, last) = (bucket.url, bucket.last_expiry().await?);
     if let Some(last) = &last {
         let is_given_up =
@@ -141,8 +160,12 @@ async fn expire(bucket: &Bucket<'_>, args: &ExpireBucket, published: &[String]) 
             tracing::warn!(bucket = url, "an earlier run has given up the backups of {day}, which may lack objects");
         }
     }
+    let is_kept = |day: &&NaiveDate| last.as_ref().is_some_and(|last| last.kept_days_ms.contains(&start_ms(day)));
+    for day in args.release.iter().filter(|day| !is_kept(day)) {
+        tracing::warn!(bucket = url, "{day} is not among the days that earlier runs have kept");
+    }
     let (expiry, former_expiries) = (next_expiry(args, last), bucket.expiries().await?);
-    let (mut objects, kept, obsolete_lists) = choose(bucket, &expiry, published).await?;
+    let (mut objects, kept, obsolete_lists) = choose(connection, bucket, &expiry).await?;
     let total = objects.len();
     objects.retain(|key, _| !kept.has(key));
     let (size, urls): (_, Vec<_>) =
@@ -173,12 +196,17 @@ async fn expire(bucket: &Bucket<'_>, args: &ExpireBucket, published: &[String]) 
 
 /// Returns all objects with their sizes, those that stay, and the keys of the lists that can go.
 async fn choose(
+    connection: &mut PgConnection,
     bucket: &Bucket<'_>,
     expiry: &Expiry,
-    published: &[String],
-) -> Result<(std::collections::BTreeMap<String, u64>, Kept, Vec<String>)> {
+) -> Result<(BTreeMap<String, u64>, Kept, Vec<String>)> {
     let (objects, entries) = (bucket.objects().await?, bucket.entries(None).await?);
     let (needed, obsolete) = retention::split_entries(&entries, expiry);
+    let last_entries = entries.chunk_by(|one, next| one.server == next.server).filter_map(<[_]>::last);
+    for silent in last_entries.filter(|it| !it.is_dismissal && it.time_ms < now_ms() - SILENCE_MS) {
+        let (server, day) = (&silent.server, day_of(silent.time_ms));
+        tracing::info!(bucket = bucket.url, "the server {server} has been silent since {day}, and keeps its objects");
+    }
     let mut kept = Kept::new(&needed, expiry);
     let lists = needed.iter().filter(|entry| !entry.is_dismissal).map(|entry| bucket.read_list(entry));
     let mut lists = futures::stream::iter(lists).buffer_unordered(CONCURRENT_LISTS);
@@ -187,7 +215,7 @@ async fn choose(
     }
     // The server itself is evidence that does not depend on the lists. If they have missed one of its objects, then they
     // may have missed those of the backups too.
-    let own = bucket.needed_by_this_server(published).await?;
+    let own = needed_by_server(connection, bucket.url).await?;
     let is_unlisted = |key: &&String| own.has(key) && !kept.has(key);
     let problem = match objects.keys().find(is_unlisted) {
         Some(key) => format!("this server needs {}, which is in no list", bucket.url_of(key)),

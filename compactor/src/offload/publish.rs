@@ -43,6 +43,8 @@ struct Due {
 
 #[derive(Clone, Deserialize, serde::Serialize)]
 struct Publication {
+    /// See [`Due::names`].
+    names: [String; 3],
     location: String,
     /// The table's own metadata file, from which this was made.
     source: String,
@@ -85,7 +87,7 @@ pub async fn run(connection: &mut PgConnection, work: &Work<'_>) -> Result<Optio
         Some(publication) => (publication, None, "the published snapshot is current"),
         None => {
             let (mut metadata, known) = (parse(&metadata)?, previous.map(|it| it.objects).unwrap_or_default());
-            let publication = write(work, &rule, location, source, version, &mut metadata, known).await?;
+            let publication = write(work, &rule, due.names, source, version, &mut metadata, known).await?;
             (publication, Some(metadata.to_string()), "a snapshot was published")
         }
     };
@@ -119,13 +121,14 @@ async fn read_mark(stores: &Stores, location: &str) -> Result<Value> {
 async fn write(
     work: &Work<'_>,
     rule: &Rule,
-    location: String,
+    names: [String; 3],
     source: String,
     version: u64,
     metadata: &mut Value,
     known: Objects,
 ) -> Result<Publication> {
     let stores = work.catalog.stores();
+    let location = layout::table_location(&rule.bucket, names.each_ref().map(String::as_str));
     let (uploads, mut objects) = (Uploads::begin(stores, rule)?, Objects::new());
     if let Some(list) = metadata["snapshots"][0]["manifest-list"].as_str().map(str::to_owned) {
         let paths = copy_data_files(work, &uploads, rule, &source, &known).await?;
@@ -145,7 +148,7 @@ async fn write(
     stores.put(&metadata_url, seal::seal_json(&name, metadata.to_string().as_bytes()).into()).await?;
     objects.insert(name, metadata_url.clone());
     uploads.require_in_time()?;
-    Ok(Publication { location, source, metadata_url, objects })
+    Ok(Publication { names, location, source, metadata_url, objects })
 }
 
 /// Returns the object of each live file that needs no rewriting, by the file's path. The files that are not offloaded are

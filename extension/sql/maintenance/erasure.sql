@@ -199,7 +199,7 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
                   'until coldfront-compactor expire-bucket has run', url)
       FROM coldfront.offload_bucket
     UNION ALL
-    SELECT format('other engines read the deleted rows of %s until it is published again; to do that now, run '
+    SELECT format('other engines read the deleted rows of %s until maintenance publishes it again; to do that now, run '
                   'coldfront-compactor run --task offload --table %s', coldfront._view_of(e),
                   coldfront._shell_quote(format('%I.%I', e.schema_name, e.table_name)))
       FROM coldfront._erased_entries(p_table) AS e JOIN coldfront.published_table USING (iceberg_table)

@@ -11,7 +11,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_survey(p coldfront.offload_bucket)
           FROM jsonb_to_record(p.survey)
                AS s (missing_objects bigint, used_bytes bigint, unused_bytes bigint, last_expiry jsonb))
     SELECT 'error',
-           format('%s lacks %s objects that this server needs. %s', p.url, missing_objects,
+           format('%s lacks %s objects of this server''s tables, their earlier snapshots or dropped tables. %s',
+                  p.url, missing_objects,
                   CASE WHEN p.inherited_at < horizon
                        THEN format('This server continues a state of %s, but expire-bucket has given up the backups '
                                    'before %s. Recover to a later time, or restore the objects from their versions',
@@ -32,12 +33,14 @@ CREATE OR REPLACE FUNCTION coldfront._check_survey(p coldfront.offload_bucket)
     UNION ALL
     SELECT 'warning',
            format('the server %s has left no list in %s since %s, so its objects are kept. Dismiss it if it is gone, '
-                  'as a former primary is, and will not be started again', server, p.url,
+                  'as a former primary is, or if it was this server before a reboot', server, p.url,
                   (listed_at AT TIME ZONE 'UTC')::date),
            format('SELECT coldfront.dismiss_copies(%L);', server)
       FROM jsonb_to_recordset(p.survey -> 'other_servers') AS o (server text, listed_at_ms bigint),
            to_timestamp(listed_at_ms / 1000) AS listed_at
-     WHERE p.listed_at - listed_at > interval '7 days';
+     WHERE p.listed_at - listed_at > interval '7 days'
+       -- Each reboot leaves such a list, which matters only once it may keep much.
+       AND (SELECT unused_bytes > used_bytes / 10 FROM found);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_buckets(p_wait interval)

@@ -1,8 +1,15 @@
 -- Each primary leaves a daily list of the objects that it needs in each of its buckets, from which expire-bucket knows
 -- what to keep. See common/lake/src/offload/retention.rs.
 --
--- The lists of a server have a random name. It chooses a new one after a failover or a restore, and if it finds a list
+-- The lists of a server have a random name. It chooses a new one whenever it could be a copy, and if it finds a list
 -- under its name that it has not planned, which must be that of a clone. No server's list then ends another's.
+
+-- A list is made from the files of the warehouse. Under another setting, it would lack the stub files of the default
+-- one, to which the database can still return. Its last list then stays in force.
+CREATE OR REPLACE FUNCTION coldfront._can_list() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._embedded_warehouse() IS NOT DISTINCT FROM coldfront._default_warehouse();
+$$;
 
 CREATE OR REPLACE FUNCTION coldfront._published_objects() RETURNS SETOF text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -36,8 +43,7 @@ DECLARE
     v_detail  text;
     v_is_due  boolean := false;
 BEGIN
-    IF pg_is_in_recovery() OR NOT EXISTS (SELECT FROM coldfront.offload_bucket)
-       OR starts_with(coldfront._embedded_warehouse(), '/') IS NOT TRUE THEN
+    IF pg_is_in_recovery() OR NOT EXISTS (SELECT FROM coldfront.offload_bucket) OR NOT coldfront._can_list() THEN
         RETURN false;
     END IF;
     -- The time must survive a crash. A standby chooses a name of its own when it is promoted.
@@ -47,7 +53,7 @@ BEGIN
      WHERE named_at IS NULL;
     FOR v IN SELECT * FROM coldfront.offload_bucket AS b
               WHERE NOT coldfront._has_left_bucket(b)
-                AND (p_when = 'now' OR owner IS DISTINCT FROM coldfront._owner_id()
+                AND (p_when = 'now' OR owner IS DISTINCT FROM coldfront._lister_id()
                      OR (v_now - listed_at BETWEEN '-1 hour' AND '1 day') IS NOT TRUE OR error IS NOT NULL)
                 -- A failure is not repeated at once, unless the last list is nearly too old for an upload.
                 AND (p_when = 'now' OR error IS NULL OR v_now - attempted_at NOT BETWEEN '0' AND '10 minutes'
@@ -55,7 +61,7 @@ BEGIN
               ORDER BY url FOR NO KEY UPDATE LOOP
         BEGIN
             -- The order of a server's lists is that of their times, so a clock that was set back needs a new name too.
-            v_is_own := v.owner = coldfront._owner_id() AND v.planned_at < v_now + interval '1 hour';
+            v_is_own := v.owner = coldfront._lister_id() AND v.planned_at < v_now + interval '1 hour';
             IF v_is_own THEN
                 v_is_own := ((coldfront._ask_bucket(v.url, jsonb_build_object(
                                   'action', 'newest_list', 'server', v.server)) #>> '{}')::bigint
@@ -64,7 +70,7 @@ BEGIN
             IF v_is_own IS NOT TRUE THEN
                 UPDATE coldfront.offload_bucket
                    SET (server, owner, planned_at, listed_at, inherited_at)
-                       = (gen_random_uuid(), coldfront._owner_id(), NULL, NULL, coalesce(listed_at, inherited_at))
+                       = (gen_random_uuid(), coldfront._lister_id(), NULL, NULL, coalesce(listed_at, inherited_at))
                  WHERE url = v.url;
             END IF;
             UPDATE coldfront.offload_bucket
@@ -89,8 +95,8 @@ DECLARE
 BEGIN
     -- A list must show the state at about its own time.
     FOR v IN SELECT * FROM coldfront.offload_bucket
-              WHERE attempted_at IS NULL AND owner = coldfront._owner_id()
-                AND planned_at > clock_timestamp() - interval '1 hour'
+              WHERE attempted_at IS NULL AND owner = coldfront._lister_id()
+                AND planned_at > clock_timestamp() - interval '1 hour' AND coldfront._can_list()
               ORDER BY url FOR NO KEY UPDATE LOOP
         BEGIN
             v_survey := coldfront._ask_bucket(v.url, jsonb_build_object(
@@ -114,19 +120,38 @@ BEGIN
 END
 $$;
 
+-- Returns what this server needs in a bucket now, as a List of common/lake/src/offload/lists.rs.
+CREATE OR REPLACE FUNCTION coldfront._needed_objects(p_url text) RETURNS jsonb
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._ask_bucket(p_url, jsonb_build_object('action', 'needed',
+                                                           'published', ARRAY(SELECT coldfront._published_objects())));
+$$;
+
 -- Ends the last list of a server in all buckets. If that server still runs, its next list takes this back.
 CREATE OR REPLACE FUNCTION coldfront.dismiss_copies(server uuid) RETURNS void
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_server  uuid := server;
-    v_request jsonb := jsonb_build_object('action', 'dismiss', 'server', server);
+    v_server   uuid := server;
+    v_request  jsonb := jsonb_build_object('action', 'dismiss', 'server', server);
+    v_bucket   coldfront.offload_bucket;
+    v_is_found boolean := false;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF EXISTS (SELECT FROM coldfront.offload_bucket AS b
-                WHERE b.server = v_server AND owner = coldfront._owner_id()) THEN
+                WHERE b.server = v_server AND owner = coldfront._lister_id() AND coldfront._can_list()) THEN
         RAISE EXCEPTION 'coldfront: cannot dismiss %, because it is this server', v_server USING ERRCODE = '22023';
-    ELSIF (SELECT bool_or(coldfront._ask_bucket(url, v_request)::boolean) FROM coldfront.offload_bucket)
-          IS NOT TRUE THEN
+    END IF;
+    FOR v_bucket IN SELECT * FROM coldfront.offload_bucket LOOP
+        BEGIN
+            v_is_found := coldfront._ask_bucket(v_bucket.url, v_request)::boolean OR v_is_found;
+        EXCEPTION WHEN OTHERS THEN
+            -- A bucket that this server has given up may be gone, or need other credentials.
+            IF NOT coldfront._has_left_bucket(v_bucket) THEN
+                RAISE;
+            END IF;
+        END;
+    END LOOP;
+    IF NOT v_is_found THEN
         RAISE EXCEPTION 'coldfront: no bucket of this database has a list of the server %', v_server
             USING ERRCODE = '42704', HINT = 'coldfront.check() names the servers that have gone silent.';
     END IF;

@@ -18,6 +18,16 @@ CREATE OR REPLACE FUNCTION coldfront._ask_bucket(p_url text, p_request jsonb) RE
     SELECT coldfront._upkeep(jsonb_build_object('task', 'bucket', 'url', p_url, 'request', p_request));
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._mount_id() RETURNS text
+    LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_mount_id_wrapper';
+
+-- Identifies a server for its lists. A clone of a stopped server's volume looks like that server after a reboot, so
+-- only a restart of PostgreSQL on the same mount keeps the identity.
+CREATE OR REPLACE FUNCTION coldfront._lister_id() RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._owner_id() || '/' || coldfront._mount_id();
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._unix_ms(p_time timestamptz) RETURNS bigint
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT floor(extract(epoch FROM p_time) * 1000)::bigint;
@@ -84,7 +94,7 @@ CREATE OR REPLACE FUNCTION coldfront._offload_rule(p_entry coldfront.tiered_view
                'bucket', url, 'min_bytes', p_policy.min_bytes,
                'age', CASE WHEN p_policy.older_than IS NOT NULL
                            THEN coldfront._offload_age(p_entry, now() - p_policy.older_than) END,
-               'listed_at_ms', CASE WHEN owner = coldfront._owner_id() THEN coldfront._unix_ms(listed_at) END)
+               'listed_at_ms', CASE WHEN owner = coldfront._lister_id() THEN coldfront._unix_ms(listed_at) END)
       FROM coldfront.offload_bucket WHERE url = p_policy.bucket;
 $$;
 
@@ -250,13 +260,27 @@ CREATE OR REPLACE FUNCTION coldfront._tables_to_offload(p_table regclass) RETURN
      WHERE o.revision IS DISTINCT FROM p.revision;
 $$;
 
+-- Returns the names from which the location of a published table is made.
+CREATE OR REPLACE FUNCTION coldfront._published_names(p_entry coldfront.tiered_views) RETURNS jsonb
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_array(current_database(), p_entry.schema_name, p_entry.table_name);
+$$;
+
+-- A renamed table does not wait for its period, because another one may get its former location.
+CREATE OR REPLACE FUNCTION coldfront._publication_is_due(p_entry coldfront.tiered_views, p coldfront.published_table,
+                                                         p_period interval) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT (now() - p.checked_at < p_period) IS NOT TRUE
+           OR (p.obstacle IS NULL AND p.publication -> 'names' <> coldfront._published_names(p_entry)) IS TRUE;
+$$;
+
 -- Whether the task offload has work for a table that has a policy.
 CREATE OR REPLACE FUNCTION coldfront._offload_is_due(p_entry coldfront.tiered_views) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN r.failed AND r.started_at > p.changed_at AND now() - r.finished_at < pause THEN false
                 WHEN o.revision IS DISTINCT FROM p.revision THEN b.is_known IS NOT FALSE
                 WHEN p.bucket IS NULL AND r.failed IS NOT TRUE THEN false
-                WHEN p.publish IS NOT NULL AND (now() - t.checked_at < p.publish) IS NOT TRUE THEN true
+                WHEN p.publish IS NOT NULL AND coldfront._publication_is_due(p_entry, t, p.publish) THEN true
                 -- Files grow old without any commit.
                 ELSE now() - o.finished_at
                      >= CASE WHEN o.version IS DISTINCT FROM coldfront._metadata_location(p_entry.iceberg_table)
@@ -288,6 +312,10 @@ CREATE OR REPLACE FUNCTION coldfront._has_offloaded(p_table regclass, p_since ti
 DECLARE
     v_run coldfront.maintenance_run;
 BEGIN
+    IF NOT EXISTS (SELECT FROM coldfront.offload_policy WHERE changed_at = p_since) THEN
+        RAISE EXCEPTION 'coldfront: another call of offload() has replaced the policy of this one'
+            USING ERRCODE = '55000', HINT = 'coldfront.offload_status shows the policies that are in force.';
+    END IF;
     SELECT r.* INTO v_run
       FROM coldfront.maintenance_run AS r JOIN coldfront.tiered_views USING (schema_name, table_name)
      WHERE iceberg_table IN (SELECT coldfront._tables_to_offload(p_table))
@@ -296,7 +324,7 @@ BEGIN
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: could not move all files of %.%: %',
             quote_ident(v_run.schema_name), quote_ident(v_run.table_name), v_run.outcome
-            USING ERRCODE = '58030', DETAIL = 'The policy is in force, and each file is readable where it is.',
+            USING ERRCODE = '58030', DETAIL = 'The policy is in force. The files that could not move are unchanged.',
                   HINT = 'Remove the cause. Then repeat the call, or leave the rest to automatic maintenance.';
     END IF;
     RETURN NOT EXISTS (SELECT FROM coldfront._tables_to_offload(p_table));

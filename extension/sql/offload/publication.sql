@@ -1,17 +1,31 @@
 -- Decides whether this server publishes a table in its bucket, and records what it has published. The compactor writes
 -- the objects. See compactor/src/offload/publish.rs.
 
+-- Makes a publication due. NULL would say that an administrator has asked for it.
+CREATE OR REPLACE FUNCTION coldfront._outdate_publication(p_ref text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.published_table SET checked_at = 'epoch' WHERE iceberg_table = p_ref AND checked_at IS NOT NULL;
+$$;
+
+-- The first publication after a call has all that was committed before it.
+CREATE OR REPLACE FUNCTION coldfront._drain_for_publication(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront.drain(coldfront._view_of(v))
+      FROM coldfront._offloaded_entries(p_table) AS v, coldfront._entry_policy(v.iceberg_table) AS p
+     WHERE p.publish IS NOT NULL AND coldfront._write_path(v.foreign_table) = 'wal';
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._due_publication(p_ref text) RETURNS jsonb
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
-               'names', ARRAY[current_database(), v.schema_name, v.table_name], 'previous', t.publication,
+               'names', coldfront._published_names(v), 'previous', t.publication,
                'mark', jsonb_build_object('server', b.server, 'run', coldfront._run_id(),
                                           'started_ms', coldfront._unix_ms(pg_postmaster_start_time()),
                                           'period_s', extract(epoch FROM p.publish)))
       FROM coldfront.tiered_views AS v CROSS JOIN coldfront._entry_policy(p_ref) AS p
       JOIN coldfront.offload_bucket AS b ON b.url = p.bucket
       LEFT JOIN coldfront.published_table AS t ON t.iceberg_table = p_ref
-     WHERE v.iceberg_table = p_ref AND p.publish IS NOT NULL AND (now() - t.checked_at < p.publish) IS NOT TRUE;
+     WHERE v.iceberg_table = p_ref AND p.publish IS NOT NULL AND coldfront._publication_is_due(v, t, p.publish);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._end_publication(p_ref text, p_obstacle text) RETURNS void
@@ -35,7 +49,7 @@ BEGIN
           AND coldfront._unix_ms(pg_postmaster_start_time()) < (p_mark ->> 'started_ms')::bigint
        -- An administrator has called offload() after a restart.
        OR v.checked_at IS NULL AND EXISTS (SELECT FROM coldfront.offload_bucket
-                                            WHERE server::text = p_mark ->> 'server' AND owner = coldfront._owner_id())
+                                            WHERE server::text = p_mark ->> 'server' AND owner = coldfront._lister_id())
     THEN
         RETURN NULL;
     END IF;
@@ -93,7 +107,9 @@ DECLARE
                                            WHERE NOT (coldfront._table(p_entry)).is_adopted);
     v_table  coldfront.published_table;
 BEGIN
-    IF v_policy.bucket IS NULL THEN
+    -- The files may be on their way back, or the table may have been restored after a drop, without its policy.
+    IF v_policy.bucket IS NULL AND (NOT EXISTS (SELECT FROM coldfront.offload_bucket) OR NOT coldfront._can_list()
+                                    OR (coldfront._placement(p_entry, NULL)).offloaded = 0) THEN
         RETURN NULL;
     END IF;
     SELECT * INTO v_table FROM coldfront.published_table

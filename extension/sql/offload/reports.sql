@@ -70,15 +70,18 @@ CREATE OR REPLACE FUNCTION coldfront._do_read_offload_status()
     RETURNS TABLE (relation regclass, bucket text, older_than interval, publish interval, local_bytes bigint,
                    bucket_bytes bigint, published_location text, published_at timestamptz, trouble text)
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._view_of(v), p.bucket, p.older_than, p.publish, s.local, s.offloaded, t.publication ->> 'location',
-           t.published_at, coalesce(r.outcome, t.obstacle, coldfront._offload_obstacle(v))
+    SELECT coldfront._view_of(v), p.bucket, p.older_than, p.publish, s.local, s.offloaded,
+           CASE WHEN t.publication -> 'names' = coldfront._published_names(v) THEN t.publication ->> 'location' END,
+           t.published_at, coalesce(r.outcome, t.obstacle, coldfront._offload_obstacle(v),
+                                    CASE WHEN p.relation IS NULL THEN 'it has no policy, so call offload() again' END)
       FROM coldfront.tiered_views AS v
-     CROSS JOIN coldfront._offload_policy(coldfront._view_of(v)) AS p
+      LEFT JOIN coldfront._offload_policy(coldfront._view_of(v)) AS p ON true
      CROSS JOIN coldfront._total_placement(coldfront._view_of(v)) AS s
       LEFT JOIN coldfront.published_table AS t ON t.iceberg_table = v.iceberg_table
       LEFT JOIN coldfront.maintenance_run AS r
         ON (r.schema_name, r.table_name, r.task, r.failed) = (v.schema_name, v.table_name, 'offload', true)
-     WHERE coldfront._is_shown(v.schema_name, v.table_name)
+     WHERE EXISTS (SELECT FROM coldfront.offload_bucket UNION ALL SELECT FROM coldfront.offload_policy)
+       AND coldfront._is_shown(v.schema_name, v.table_name) AND (p.relation IS NOT NULL OR s.offloaded > 0)
      ORDER BY v.schema_name, v.table_name;
 $$;
 CREATE OR REPLACE FUNCTION coldfront._read_offload_status()

@@ -9,7 +9,7 @@ CREATE TABLE IF NOT EXISTS coldfront.offload_bucket (
     named_at     timestamptz,
     named_by     xid8,
     is_known     boolean NOT NULL DEFAULT false,
-    -- The name of this server's lists, and the _owner_id() that has chosen it.
+    -- The name of this server's lists, and the _lister_id() that has chosen it.
     server       uuid,
     owner        text,
     -- The time of the next list, which is committed before that list is written, and that of the last one.

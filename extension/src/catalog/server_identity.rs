@@ -29,6 +29,16 @@ fn _directory_stamp(directory: &str) -> Option<String> {
     Some(stamp + fs::read_to_string(Path::new(directory).join(CLONE_FILE)).unwrap_or_default().trim())
 }
 
+/// Identifies the mounted data directory until the machine restarts. Unlike the stamp, no clone of the volume has the same.
+#[pg_extern]
+fn _mount_id() -> String {
+    let (boot, directory) = (fs::read_to_string("/proc/sys/kernel/random/boot_id"), fs::metadata("."));
+    match (boot, directory) {
+        (Ok(boot), Ok(directory)) => format!("{}/{}/{}", boot.trim(), directory.dev(), directory.ino()),
+        _ => _run_id(),
+    }
+}
+
 /// Returns the random ID that the server has until it is stopped.
 #[pg_extern]
 fn _run_id() -> String {

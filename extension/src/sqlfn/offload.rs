@@ -70,6 +70,8 @@ fn carry_out(table: Option<pg_sys::Oid>, changed_at: TimestampWithTimeZone) -> R
         }
         on_request::sleep(PAUSE)?;
     }
+    const DRAIN: &str = "SELECT coldfront._drain_for_publication($1::pg_catalog.regclass)";
+    as_superuser(|| Spi::run_with_args(DRAIN, &[table.into()]))?;
     loop {
         let (status, _) = on_request::program("compactor", &["offload".to_owned()])?;
         const QUERY: &str = "SELECT coldfront._has_offloaded($1::pg_catalog.regclass, $2)";

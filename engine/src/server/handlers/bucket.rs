@@ -23,6 +23,7 @@ pub async fn act(stores: &Arc<Stores>, url: &str, request: BucketRequest) -> Res
         BucketRequest::WriteList { server, time_ms, published } => {
             json!(bucket.write_list(&server, time_ms, &published).await?)
         }
+        BucketRequest::Needed { published } => json!(bucket.needed_by_this_server(&published).await?),
         BucketRequest::Dismiss { server } => bucket.dismiss(&server).await?.into(),
     })
 }
