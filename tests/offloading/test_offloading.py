@@ -205,6 +205,19 @@ def test_an_older_snapshot_and_an_open_cursor_keep_reading(keyed_site, bucket_st
         assert reader.execute("SELECT id FROM facts ORDER BY id").fetchall() == expected
 
 
+def test_a_session_can_begin_with_a_parallel_plan(keyed_site, bucket_store):
+    """It then reads the buckets in parallel mode, which allows no new snapshot of the usual kind."""
+    free_workers = "-c parallel_setup_cost=0 -c parallel_tuple_cost=0 -c min_parallel_table_scan_size=0"
+    query = "SELECT count(*), sum(hashtext(v)) FROM {}"
+    with keyed_site.connect() as db:
+        create_events(db, "events")
+        offload(db, bucket_store.new_bucket())
+        expected = db.execute(query.format("events_was")).fetchall()
+    with keyed_site.connect(options=free_workers) as db:
+        assert db.execute(query.format("events")).fetchall() == expected
+        assert "Gather" in str(db.execute("EXPLAIN " + query.format("events")).fetchall())
+
+
 def test_a_new_bucket_waits_for_the_transactions_that_do_not_know_it(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db, site.connect() as reader:

@@ -290,7 +290,12 @@ fn value_at(snapshot: Option<Snapshot<'_>>, query: &str, arguments: &[DatumWithO
     pgrx::Spi::connect(|_| unsafe {
         let plan = pg_sys::SPI_prepare(super::node::c_string(query), types.len() as i32, types.as_mut_ptr());
         let (nulls, no_check) = (std::ptr::null(), std::ptr::null_mut());
-        let snapshot = snapshot.map_or_else(|| pg_sys::GetLatestSnapshot(), Snapshot::as_ptr);
+        let snapshot = match snapshot {
+            Some(snapshot) => snapshot.as_ptr(),
+            // GetLatestSnapshot refuses this mode. The snapshot for a relation without a system cache is always new too.
+            None if pg_sys::IsInParallelMode() => pg_sys::GetNonHistoricCatalogSnapshot(pg_sys::InvalidOid),
+            None => pg_sys::GetLatestSnapshot(),
+        };
         pg_sys::SPI_execute_snapshot(plan, values.as_mut_ptr(), nulls, snapshot, no_check, true, false, 1);
         let rows = pg_sys::SPI_tuptable.as_ref().expect("a query returns rows");
         (rows.numvals > 0).then(|| super::catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
