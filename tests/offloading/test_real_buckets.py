@@ -80,14 +80,18 @@ def test_a_warehouse_with_a_default_retention_takes_small_and_multipart_uploads(
     with bucket_store.failing(require_digest), warehouse_in(locked_bucket(bucket_store)) as site, site.connect() as db:
         db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [KEY, SECRET, bucket_store.url])
         create_files(db, "facts")
-        change(db, "facts", "INSERT INTO {} SELECT i, 0, (SELECT string_agg(md5(i || '-' || n), '') FROM generate_series(1, 100) AS n) FROM generate_series(10000, 22000) AS i")
+        long_text = "(SELECT string_agg(md5(i || '-' || n), '') FROM generate_series(1, 100) AS n)"
+        change(db, "facts", f"INSERT INTO {{}} SELECT i, 0, {long_text} FROM generate_series(10000, 22000) AS i")
         db.execute("SELECT coldfront.drain('facts')")
         assert [request for request in bucket_store.seen if "partNumber" in request.query]
         assert differences(db, "facts") == []
 
 
 @pytest.mark.parametrize("place", ["offloaded", "warehouse"])
-@pytest.mark.parametrize(("status", "code", "problem", "remedy"), [(403, "InvalidObjectState", "archive class", "Restore the object"), (400, "KMS.DisabledException", "encryption key", "Enable the key")])
+@pytest.mark.parametrize(
+    ("status", "code", "problem", "remedy"),
+    [(403, "InvalidObjectState", "archive class", "Restore the object"), (400, "KMS.DisabledException", "encryption key", "Enable the key")],
+)
 def test_an_object_that_cannot_be_read_is_reported_with_its_cause(bucket_store, place, status, code, problem, remedy):
     bucket = bucket_store.new_bucket()
     with warehouse_in(bucket if place == "warehouse" else "") as site:
@@ -110,7 +114,7 @@ def test_an_object_that_cannot_be_read_is_reported_with_its_cause(bucket_store, 
         with bucket_store.failing(respond), site.connect() as db:
             message = describe(fails(db, "SELECT sum(length(v)) FROM facts", "57000"))
             assert (problem in message, remedy in message, "credentials" in message) == (True, True, False)
-            assert [found for found in db.execute("SELECT severity, problem, remedy FROM coldfront.check('1 min')") if found[0] == "error" and problem in found[1]]
+            assert problem in str(db.execute("SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'").fetchall())
             assert recovery.run_program(site.pg, "compactor", "verify", check=False).returncode != 0
         with site.connect() as db:
             assert differences(db, "facts") == db.execute("SELECT * FROM coldfront.check('1 min')").fetchall() == []
