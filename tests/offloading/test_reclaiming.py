@@ -138,8 +138,8 @@ def test_a_released_day_and_a_dismissed_server_give_up_their_objects(site):
     assert first <= site.objects(), "a silent server keeps its objects"
     with site.connect() as db:
         (remedy,) = [remedy for _, problem, remedy in findings(db, "buckets") if str(server) in problem]
-        fails(db, "SELECT coldfront.dismiss_copies(server) FROM coldfront.buckets", "22023")
-        fails(db, "SELECT coldfront.dismiss_copies(gen_random_uuid())", "42704")
+        fails(db, "SELECT coldfront.dismiss_server(server) FROM coldfront.buckets", "22023")
+        fails(db, "SELECT coldfront.dismiss_server(gen_random_uuid())", "42704")
         db.execute(remedy)
         assert findings(db, "buckets") == []
     site.expire()
@@ -196,7 +196,7 @@ def test_the_backup_job_needs_neither_the_servers_files_nor_a_former_bucket(site
         for url in store.cloud.keys(former):
             store.cloud.s3.delete_object(Bucket=former.split("/")[2], Key=url)
         store.cloud.s3.delete_bucket(Bucket=former.split("/")[2])
-        assert "has a list of the server" in str(fails(db, "SELECT coldfront.dismiss_copies(gen_random_uuid())", "42704"))
+        assert "has a list of the server" in str(fails(db, "SELECT coldfront.dismiss_server(gen_random_uuid())", "42704"))
     stranger = {"user": 54321, "group": 54321} if os.geteuid() == 0 else {}
     done = site.expire(**stranger)
     assert (f"{site.bucket}: removed 0" in done.stdout, "no longer uses" in done.stderr) == (True, True)

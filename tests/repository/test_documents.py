@@ -110,7 +110,7 @@ def test_the_tutorial(bucket_store):
             db.execute("ALTER ROLE CURRENT_USER SET search_path = public")
         with server.connect(dbname="shop") as db:
             db.execute("CREATE EXTENSION coldfront")
-        sizes_and_estimates = r"\b\d+ [kM]B\b|about \d+ of its \d+|\d\d:\d\d:\d\d"
+        sizes_and_estimates = r"\b\d+ (?:[kM]B|bytes)\b|about \d+ of its \d+|\d\d:\d\d:\d\d"
         places = {"/tmp/": f"{server.run_dir}/", **with_bucket(bucket_store)}
         terminal = Terminal(server.pg, "shop", places, shows_notices=True, varying=sizes_and_estimates)
         terminal.run(blocks(REPO / "docs/tutorial.md"))

@@ -345,7 +345,7 @@ BEGIN
     PERFORM coldfront._access_marks(v_owner, v_marks::text) WHERE v_marks IS NOT NULL AND coldfront._leaves_marks();
 END
 $$;
-COMMENT ON FUNCTION coldfront.dismiss_copies() IS
+COMMENT ON FUNCTION coldfront.dismiss_copies IS
     'Lets this database remove files again after it has noticed a copy, even if the copy still needs them. A clone '
     'that still takes itself for the owner becomes a copy';
 

@@ -35,7 +35,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_survey(p coldfront.offload_bucket)
            format('the server %s has left no list in %s since %s, so its objects are kept. Dismiss it if it is gone, '
                   'as a former primary is, or if it was this server before a reboot', server, p.url,
                   (listed_at AT TIME ZONE 'UTC')::date),
-           format('SELECT coldfront.dismiss_copies(%L);', server)
+           format('SELECT coldfront.dismiss_server(%L);', server)
       FROM jsonb_to_recordset(p.survey -> 'other_servers') AS o (server text, listed_at_ms bigint),
            to_timestamp(listed_at_ms / 1000) AS listed_at
      WHERE p.listed_at - listed_at > interval '7 days'

@@ -128,7 +128,7 @@ CREATE OR REPLACE FUNCTION coldfront._needed_objects(p_url text) RETURNS jsonb
 $$;
 
 -- Ends the last list of a server in all buckets. If that server still runs, its next list takes this back.
-CREATE OR REPLACE FUNCTION coldfront.dismiss_copies(server uuid) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront.dismiss_server(server uuid) RETURNS void
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_server   uuid := server;
@@ -160,5 +160,5 @@ BEGIN
                         survey, '$.other_servers[*] ? (@.server != $name)', jsonb_build_object('name', v_server)));
 END
 $$;
-COMMENT ON FUNCTION coldfront.dismiss_copies(uuid) IS
+COMMENT ON FUNCTION coldfront.dismiss_server IS
     'Declares that a server which has left lists in a bucket is gone, so that its objects expire with its backups';
