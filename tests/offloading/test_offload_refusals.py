@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import subprocess
 
 import pytest
 import recovery
 from bare import Bare
 from buckets import READ, create_files, large_files, offload, stub_files
 from conftest import SCRATCH
+from every_table import CALL
 from ports import free_port
 from probe import describe, fails
 from stored import differences
@@ -143,6 +145,21 @@ def test_a_copy_with_a_key_that_only_reads_says_what_protects_it(keyed_site, buc
         db.execute(remedy)
         assert stub_files(copy) == {}
         assert differences(db, "facts") == []
+
+
+def test_a_relocation_needs_the_files_back(keyed_site, bucket_store):
+    target = keyed_site.pg.dir / "moved"
+    relocation = f"SELECT coldfront.relocate_warehouse('{keyed_site.warehouse}')"
+    with keyed_site.connect() as db:
+        create_files(db, "facts")
+        offload(db, bucket_store.new_bucket())
+        with keyed_site.connect(options=f"-ccoldfront.warehouse={target}") as mover:
+            (call,) = CALL.findall(fails(mover, relocation, "55000").diag.message_hint)
+        db.execute(call)
+    subprocess.run(["cp", "-a", keyed_site.warehouse, target], check=True)
+    with keyed_site.connect(options=f"-ccoldfront.warehouse={target}") as mover, bucket_store.failing():
+        assert mover.execute(relocation).fetchone() == (1,)
+        assert differences(mover, "facts") == []
 
 
 def test_a_dump_has_the_rows_but_not_the_bucket(keyed_site, bucket_store):
