@@ -11,6 +11,7 @@ use coldfront_core::frame::{Lake, Storage};
 use coldfront_core::offload::Expiry;
 use coldfront_lake::Profile;
 use coldfront_lake::metadata::now_ms;
+use coldfront_lake::offload::layout;
 use coldfront_lake::offload::lists::{Bucket, List};
 use coldfront_lake::offload::retention::{self, Kept};
 use coldfront_lake::store::Stores;
@@ -202,8 +203,7 @@ async fn choose(
 ) -> Result<(BTreeMap<String, u64>, Kept, Vec<String>)> {
     let (objects, entries) = (bucket.objects().await?, bucket.entries(None).await?);
     let (needed, obsolete) = retention::split_entries(&entries, expiry);
-    let last_entries = entries.chunk_by(|one, next| one.server == next.server).filter_map(<[_]>::last);
-    for silent in last_entries.filter(|it| !it.is_dismissal && it.time_ms < now_ms() - SILENCE_MS) {
+    for silent in layout::last_lists(&entries).filter(|it| it.time_ms < now_ms() - SILENCE_MS) {
         let (server, day) = (&silent.server, day_of(silent.time_ms));
         tracing::info!(bucket = bucket.url, "the server {server} has been silent since {day}, and keeps its objects");
     }

@@ -274,6 +274,12 @@ CREATE OR REPLACE FUNCTION coldfront._publication_is_due(p_entry coldfront.tiere
            OR (p.obstacle IS NULL AND p.publication -> 'names' <> coldfront._published_names(p_entry)) IS TRUE;
 $$;
 
+-- The task offload runs at most this often, unless a policy has changed or a publication is due.
+CREATE OR REPLACE FUNCTION coldfront._offload_pause() RETURNS interval
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 10 * setting::integer * interval '1 second' FROM pg_settings WHERE name = 'coldfront.maintenance_naptime';
+$$;
+
 -- Whether the task offload has work for a table that has a policy.
 CREATE OR REPLACE FUNCTION coldfront._offload_is_due(p_entry coldfront.tiered_views) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -286,8 +292,7 @@ CREATE OR REPLACE FUNCTION coldfront._offload_is_due(p_entry coldfront.tiered_vi
                      >= CASE WHEN o.version IS DISTINCT FROM coldfront._metadata_location(p_entry.iceberg_table)
                              THEN pause ELSE '1 day' END END
       FROM coldfront._entry_policy(p_entry.iceberg_table) AS p
-     CROSS JOIN (SELECT 10 * setting::integer * interval '1 second' FROM pg_settings
-                  WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
+     CROSS JOIN coldfront._offload_pause() AS pause
       LEFT JOIN coldfront.offload_bucket AS b ON b.url = p.bucket
       LEFT JOIN coldfront.offloaded_table AS o ON o.iceberg_table = p_entry.iceberg_table
       LEFT JOIN coldfront.published_table AS t ON t.iceberg_table = p_entry.iceberg_table

@@ -61,9 +61,8 @@ BEGIN
     RETURNING * INTO v;
     RETURN CASE WHEN v.is_displaced THEN 'another server publishes it there'
                 -- The other server's maintenance may be busy with a long task.
-                WHEN now() - v.mark_since < (1.5 * (p_mark ->> 'period_s')::float8
-                                             + (SELECT 10 * setting::integer FROM pg_settings
-                                                 WHERE name = 'coldfront.maintenance_naptime')) * interval '1 second'
+                WHEN now() - v.mark_since < 1.5 * (p_mark ->> 'period_s')::float8 * interval '1 second'
+                                            + coldfront._offload_pause()
                     THEN 'the server that has last published it may still be running' END;
 END
 $$;

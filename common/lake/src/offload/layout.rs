@@ -96,6 +96,12 @@ impl Entry {
     }
 }
 
+/// Returns the last list of each server that has not been dismissed since. The entries are sorted.
+pub fn last_lists(entries: &[Entry]) -> impl Iterator<Item = &Entry> {
+    let last_entries = entries.chunk_by(|one, next| one.server == next.server).filter_map(<[Entry]>::last);
+    last_entries.filter(|entry| !entry.is_dismissal)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

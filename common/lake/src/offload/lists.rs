@@ -121,8 +121,7 @@ impl Bucket<'_> {
         let (objects, entries) = (self.objects().await?, self.entries(None).await?);
         let size =
             |is_used: bool| objects.iter().filter(|(key, _)| list.has(key) == is_used).map(|(_, size)| size).sum();
-        let last_entries = entries.chunk_by(|one, next| one.server == next.server).filter_map(<[Entry]>::last);
-        let others = last_entries.filter(|entry| !entry.is_dismissal && entry.server != server);
+        let others = layout::last_lists(&entries).filter(|entry| entry.server != server);
         Ok(Survey {
             used_objects: (list.keys.len() + list.names.len()) as u64,
             used_bytes: size(true),
