@@ -72,8 +72,8 @@ def mesh():
 
 
 def with_sample_table(page) -> list[Block]:
-    """Returns the examples of a page that starts from the table `events` of the guide to tiering."""
-    [sample] = [example for example in examples(GUIDES / "tiering.md") if example.text.startswith("CREATE TABLE events ")]
+    """Returns the examples of a page that starts from the table `events` of the guide to partitions."""
+    [sample] = [example for example in examples(GUIDES / "partitions.md") if example.text.startswith("CREATE TABLE events ")]
     return [sample, *examples(page)]
 
 
