@@ -169,7 +169,7 @@ def test_catalogs(terminal, bare, mesh):
         "'client id', 'client secret'": f"'{weed.access_key}', '{weed.secret_key}'",
     }
     terminal.run(examples(GUIDES / "catalogs.md"))
-    # The database now uses a REST catalog, like the server of `make up`, on which readers try the README.
+    # The database now uses a REST catalog, like the server of `make up`.
     with bare.connect(dbname=terminal.database) as db:
         assert db.execute("SELECT coldfront._lake_is_embedded()").fetchone() == (False,)
     terminal.run(with_sample_table(README))
