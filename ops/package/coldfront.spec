@@ -73,6 +73,8 @@ fi
 /usr/lib/systemd/system/coldfront-*
 /usr/lib/systemd/system/patroni.service.d
 %doc /usr/share/doc/coldfront
+# An installation without documentation keeps this copy of the notices.
+%license /usr/share/licenses/coldfront
 
 %files -n coldfront_%{postgresql}
 %{server}/bin/coldfront-*

@@ -149,6 +149,7 @@ build_debs() {
 build_rpms() {
     local root=$work/rpm kind file name options=()
     stage_programs "$root"
+    put "$root/usr/share/licenses/coldfront" "$tree/share/doc/coldfront/copyright"
     add_drop_in "$root" "postgresql-$postgresql"
     stage_extension "$root" "usr/pgsql-$postgresql" "usr/pgsql-$postgresql/share"
     if wants symbols; then

@@ -26,6 +26,8 @@ copy_server "$version" "$system" "usr/pgsql-$version" "usr/pgsql-$version/share"
 rpm --install "$system"/*.rpm
 inside getent passwd _coldfront >/dev/null
 rpm --verify --all
+rpm_notices=$(command rpm --root "$system" --query --licensefiles coldfront)
+grep -q "^DuckDB " "$system$rpm_notices" || fail "the RPM has no license notices"
 for unit in "postgresql-$version" patroni; do
     grep -qx OOMPolicy=continue "$system/usr/lib/systemd/system/$unit.service.d/coldfront.conf" || fail "$unit.service has no drop-in"
 done

@@ -39,8 +39,10 @@ for step in $(basename -s .sql "$ROOT"/extension/upgrade/*.sql); do
 done
 
 doc=share/doc/coldfront
-put $doc "$ROOT/README.md"
+put $doc "$ROOT"/{README,SECURITY}.md
 cp -r --no-preserve=mode "$ROOT/docs" "$tree/$doc"
 put $doc/examples "$ROOT"/ops/monitoring/coldfront.{rules.yml,json} "$ROOT"/ops/systemd/{*.service,coldfront.toml,postgresql@.service.d/coldfront.conf}
-install -m 644 "$ROOT/LICENSE" "$tree/$doc/copyright"
+# All notices are in this file, because it is the only one under /usr/share/doc that Debian's slim images keep.
+(cd "$ROOT" && python3 -m ops.package.notices --target "$MACHINE-unknown-linux-gnu" --duckdb $DUCKDB_VERSION --extensions "${DUCKDB_EXTENSIONS[@]}") \
+    >"$tree/$doc/copyright"
 gzip -9n <"$ROOT/CHANGELOG.md" >"$tree/$doc/changelog.gz"

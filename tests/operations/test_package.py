@@ -108,6 +108,11 @@ def test_the_packages_contain_the_extension_and_the_programs(root: Path, files: 
         assert said.stdout == f"{unit} {version}\n", said
 
 
+@pytest.mark.parametrize("package", ["coldfront", "postgresql-18-coldfront"])
+def test_each_package_has_the_notices(root: Path, package: str) -> None:
+    assert "\nDuckDB's extension iceberg\n" in (root / "usr/share/doc" / package / "copyright").read_text()
+
+
 @pytest.mark.parametrize("binary", [f"{SERVER}/lib/coldfront.so", *(f"{PROGRAMS}/bin/{unit}" for unit in UNITS)])
 def test_the_symbols_are_in_a_file_of_their_own(root: Path, binary: str) -> None:
     headers = subprocess.check_output(["readelf", "--sections", "--notes", root / binary], text=True)
