@@ -10,6 +10,7 @@ INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .loca
 # Only the command line selects a topic or a version, so that a variable in the environment cannot shorten a full run.
 TOPIC =
 VERSION =
+TOPIC_PATHS = $(if $(TOPIC),$$(for topic in $(TOPIC); do ops/dev/topic.sh $$topic || exit; done),tests)
 OTHER_VERSION = $(filter-out 18,$(VERSION))
 ON_VERSION = $(if $(OTHER_VERSION),COLDFRONT_PG_HOME=$$(ops/dev/other-version.sh $(VERSION)) && export COLDFRONT_PG_HOME &&)
 # The options of the benchmarks everyday, application, plans and searches; OPTIONS=--help lists them.
@@ -32,7 +33,7 @@ install: build ## install the extension and the programs in .local/pg18
 package: install ## build packages in .local/package; VERSION=18|17|16 PROFILE=release FORMATS="tar deb rpm symbols" COMPRESSION=none|fast|best
 	@ops/package/package.sh $(VERSION)
 .PHONY: test-package
-test-package: install ## test the packages and the programs from Cargo in a fresh Debian system, as root; VERSION="18 17 16" installs them side by side
+test-package: install ## test the packages and the programs from Cargo in a fresh Debian system, as root; VERSION="18 17 16" installs them side by side; CARGO_INSTALL=debug|release
 	@ops/package/test.sh $(VERSION)
 .PHONY: test-rpm test-arm64
 test-rpm: install ## test the RPMs with the library versions of Enterprise Linux 9, as root; VERSION=18|17|16
@@ -51,11 +52,11 @@ psql: ## connect to the stack's database
 	@ops/dev/stack.sh psql
 demo: ## tier a real data set on a temporary server; PSQL=1 then opens psql; PICTURE=docs/images/demo.svg draws the output
 	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
-test: $(if $(TOPIC)$(OTHER_VERSION),install,deps) ## run everything that CI runs; TOPIC= runs only the integration tests of a folder in tests/; VERSION=17|16 runs them and the twin scripts on that PostgreSQL
+test: $(if $(TOPIC)$(OTHER_VERSION),install,deps) ## run everything that CI runs; TOPIC= runs only the integration tests of these folders in tests/; VERSION=17|16 runs them and the twin scripts on that PostgreSQL
 ifeq ($(TOPIC)$(OTHER_VERSION),)
 	@ops/dev/test.sh
 else
-	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(ON_VERSION) $(INTEGRATION_TESTS) -m "not long" $$paths $(if $(TOPIC),,&& CATALOG=embedded ops/dev/twin.sh --once)
+	@paths=$(TOPIC_PATHS) && $(ON_VERSION) $(INTEGRATION_TESTS) -m "not long" $$paths $(if $(TOPIC),,&& CATALOG=embedded ops/dev/twin.sh --once)
 endif
 .PHONY: unit
 unit: deps ## run the unit tests; ONLY= runs those whose names contain this text
@@ -75,8 +76,8 @@ test-upgrade: install ## take every kind of table from PostgreSQL 16 and 17 to 1
 	@for version in 16 17; do ops/dev/other-version.sh $$version >/dev/null || exit; done
 	@COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python -m pytest -q tests/upgrades/with_older_servers.py
 .PHONY: test-long
-test-long: install ## run all integration tests and twin scripts, including those that take too long for CI; TOPIC= selects a folder
-	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(INTEGRATION_TESTS) $$paths
+test-long: install ## run all integration tests and twin scripts, including those that take too long for CI; TOPIC= selects folders
+	@paths=$(TOPIC_PATHS) && $(INTEGRATION_TESTS) $$paths
 ifeq ($(TOPIC),)
 	@$(MAKE) --no-print-directory twin twin-canaries twin-background
 endif
@@ -94,6 +95,9 @@ test-alerts: install ## provoke every alert in Prometheus, beside a healthy serv
 	@ops/dev/test-tools.sh && .local/venv/bin/python tests/alerts/alerts.py $(ONLY)
 twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|xmin|zero|failover|heap CATALOG=rest|embedded INDEXES=pages|copies
 	@ops/dev/twin.sh
+.PHONY: twin-once
+twin-once: install ## run each twin script in one of its modes, with the embedded lake; VERSION=18|17|16
+	@$(ON_VERSION) CATALOG=embedded ops/dev/twin.sh --once
 .PHONY: twin-canaries
 twin-canaries: install ## run the twin scripts as an ordinary owner, and fail if its expressions get more privileges; MODE=
 	@for mode in $(or $(MODE),all real xmin zero); do CATALOG=embedded MODE=$$mode ops/dev/twin.sh --canaries || exit; done
@@ -166,5 +170,21 @@ smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test
 .PHONY: reference
 reference: install ## generate the reference pages of the manual from the code
 	@PYTHONPATH=ops/dev:tests/lib .local/venv/bin/python -m reference
-lint: deps ## check formatting, lints, banned crates and licenses
-	@ops/dev/lint.sh
+lint: deps ## check formatting, lints, banned crates, licenses and the hosted workflows
+	@ops/dev/lint.sh && ops/release/lint-workflows.sh
+.PHONY: advisories
+advisories: ## download the current security advisories, and check the crates against them
+	@ops/release/advisories.sh
+.PHONY: site
+site: ## build the manual as a searchable site in .local/site; SERVE=1 serves it on this machine instead
+	@ops/site/build.sh $(if $(SERVE),--serve)
+.PHONY: qualify qualify-report
+qualify: ## run the long targets on a release build, and continue where the last call ended; MINUTES= is a time budget; ONLY= selects runs
+	@exec python3 -m ops.qualify $(if $(ONLY),--only '$(ONLY)') $(if $(MINUTES),--minutes '$(MINUTES)')
+qualify-report: ## print the results of the qualification, and fail unless all runs have passed
+	@python3 -m ops.qualify --report
+.PHONY: release release-data
+release: ## write the packages, their checksums and a tag for a clean and qualified commit
+	@ops/release/release.sh
+release-data: install ## add the script, the stored data and the interface of this version to tests/data; make release ends with this
+	@ops/release/stored-data.sh

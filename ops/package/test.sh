@@ -2,6 +2,7 @@
 # Tests the Debian packages in a fresh system, as root. It follows the guides to a tiered table, runs tests/smoke.sql and
 # tests/main_job.sql, and upgrades and purges the packages. Unless PACKAGES names a directory of finished packages, it
 # then runs the main job again, with the programs that `cargo install --git` builds from the last commit.
+# CARGO_INSTALL=debug leaves those programs unoptimized, whatever the PROFILE of the packages.
 # `test.sh 18 17 16` installs three PostgreSQL versions side by side, and uses the first for the guides and for Cargo.
 set -euo pipefail
 bindir() { echo "/usr/lib/postgresql/$1/bin"; }
@@ -73,7 +74,7 @@ echo "package: upgraded and purged"
 # The rest follows "Install the programs with Cargo" in docs/guides/install.md. Only the extension comes from a package.
 cargo_root=$(mktemp -d "${TMPDIR:-/var/tmp}/coldfront-cargo.XXXXXX")
 trap 'rm -rf "$cargo_root"; leave' EXIT
-commit=$("$ROOT/ops/package/cargo-install.sh" "$cargo_root")
+commit=$(PROFILE=${CARGO_INSTALL:-$PROFILE} "$ROOT/ops/package/cargo-install.sh" "$cargo_root")
 
 server=usr/lib/postgresql/$version share=usr/share/postgresql/$version
 install -m 644 "$extension/$server/lib/coldfront.so" "$system/$server/lib"

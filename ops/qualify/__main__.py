@@ -1,0 +1,65 @@
+"""Runs the qualification, or prints its report. CONTRIBUTING.md describes both."""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from fnmatch import fnmatchcase
+
+from . import checkout, plan, records
+from .report import Report
+from .run import Run
+from .runner import Refusal, Runner, say
+
+
+def check_plan() -> None:
+    known, existing = {run.target for run in plan.RUNS} | set(plan.LEFT_OUT) | plan.NOT_TESTS, checkout.targets()
+    if unknown := sorted(existing - known):
+        raise Refusal(f"ops/qualify/plan.py neither runs nor excludes these targets: {', '.join(unknown)}")
+    if missing := sorted(known - existing):
+        raise Refusal(f"ops/qualify/plan.py names targets that do not exist: {', '.join(missing)}")
+
+
+def select(patterns: list[str]) -> list[Run]:
+    for pattern in patterns:
+        if not any(fnmatchcase(run.name, pattern) for run in plan.RUNS):
+            raise Refusal(f"no run matches '{pattern}'; the runs are: {' '.join(run.name for run in plan.RUNS)}")
+    return [run for run in plan.RUNS if any(fnmatchcase(run.name, pattern) for pattern in patterns or ["*"])]
+
+
+def qualify(patterns: list[str], minutes: float | None) -> bool:
+    runs, runner = select(patterns), Runner(minutes)
+    # A background job starts with SIGINT ignored, and would pass that on to the tests. `nohup` must keep its effect.
+    for number in [signal.SIGINT, signal.SIGTERM] + [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN):
+        signal.signal(number, signal.default_int_handler)
+    is_good = runner.complete(runs)
+    report, path = Report(), records.home() / "report.md"
+    path.write_text(report.markdown())
+    say(f"{report.summary()} The report is {path}")
+    return is_good
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="qualify", description=__doc__)
+    parser.add_argument("--only", default="", help="patterns for the names of runs, separated by spaces or commas")
+    parser.add_argument("--minutes", type=float, help="start no run that is expected to end later than this")
+    parser.add_argument("--report", action="store_true", help="print the report, and fail unless every run has passed")
+    options = parser.parse_args()
+    try:
+        check_plan()
+        if not options.report:
+            return 0 if qualify(options.only.replace(",", " ").split(), options.minutes) else 1
+        report = Report()
+        print(report.markdown(), end="")
+        return 0 if report.is_qualified else 1
+    except Refusal as refusal:
+        print(f"qualify: {refusal}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        print("qualify: interrupted; `make qualify` continues with the run that was in progress", file=sys.stderr)
+        return 130
+
+
+if __name__ == "__main__":
+    sys.exit(main())
