@@ -5,6 +5,7 @@
 //! time and never causes an error.
 
 mod disk;
+mod segments;
 
 use std::any::Any;
 use std::collections::HashMap;

@@ -23,9 +23,9 @@ impl Scan {
         let cache = &self.io.objects.cache;
         let mut files = self.snapshot.data_files(&self.io, &Predicates::default()).await?;
         let is_local = files.iter().all(|file| storage::is_on_disk(&self.io.objects.stores.lake, &file.url));
-        let disk = if is_local { 0 } else { cache.disk.capacity().await };
-        // The rest of the cache is left for metadata and for its own overhead.
-        let room = disk.max(cache.block_capacity()) / 4 * 3;
+        let disk = if is_local { 0 } else { cache.disk.usable_bytes().await };
+        // The rest is left for manifests and delete files, and in memory also for unpacked pages.
+        let room = (disk - disk / 64).max(cache.block_capacity() / 4 * 3);
         files.sort_by_key(|file| Reverse(file.sequence_number));
         let (mut total, mut loaded, mut batch) = (0, 0, Vec::new());
         for file in files {

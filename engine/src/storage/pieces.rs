@@ -4,6 +4,9 @@
 //! therefore also have [the checksums of their pieces](piece_sums). For any other local file, the first read of a block
 //! leaves those checksums in the cache, where they take a thousandth of its memory. The kernel caches the bytes.
 //!
+//! The pieces of a remote file are read from its blocks in the disk cache in the same way. Those that it lacks are requested,
+//! and cached apart from their blocks.
+//!
 //! A piece that does not match is read again with its block, whose checksum decides whether the file is damaged.
 
 use std::collections::HashMap;
@@ -75,26 +78,49 @@ impl Footer {
     }
 }
 
+/// Where the pieces of a range may come from.
+#[derive(Clone, Copy, PartialEq)]
+enum Reach {
+    Cache,
+    File,
+}
+
+/// Cuts ranges out of the spans that contain them.
+fn parts_of(ranges: &[Range<u64>], spans: &[Range<u64>], read: &[Bytes]) -> Vec<Bytes> {
+    let part = |range: &Range<u64>| {
+        let at = spans.partition_point(|span| span.start <= range.start) - 1;
+        read[at].slice((range.start - spans[at].start) as usize..(range.end - spans[at].start) as usize)
+    };
+    ranges.iter().map(part).collect()
+}
+
 impl Object {
     /// Reads and verifies some ranges whose neighbors will probably not be read. All requests are sent at once.
     pub async fn read_ranges(&self, ranges: &[Range<u64>], footer: &Footer) -> Result<Vec<Bytes>> {
-        let spans = spans_of(ranges, if self.is_local() { 0 } else { REMOTE_GAP_BYTES });
-        let read = if self.is_local() {
-            // A local read does not wait for anything that another could overlap.
-            let mut read = Vec::with_capacity(spans.len());
-            for span in &spans {
+        if let Some(read) = self.read_nearby_ranges(ranges, footer).await? {
+            return Ok(read);
+        }
+        let spans = spans_of(ranges, REMOTE_GAP_BYTES);
+        let reads = spans.iter().zip(footer.visit(&spans));
+        let reads = reads.map(|(span, wants_blocks)| self.read_remote(span.clone(), footer, wants_blocks));
+        Ok(parts_of(ranges, &spans, &try_join_all(reads).await?))
+    }
+
+    /// Like [`Self::read_ranges`], but returns `None` instead of sending a request for a remote file.
+    pub async fn read_nearby_ranges(&self, ranges: &[Range<u64>], footer: &Footer) -> Result<Option<Vec<Bytes>>> {
+        let spans = spans_of(ranges, 0);
+        // A read from the disk does not wait for anything that another could overlap.
+        let mut read = Vec::with_capacity(spans.len());
+        for span in &spans {
+            if self.is_local() {
                 read.push(self.read_local(span.clone(), footer).await?);
+            } else if let Some(bytes) = self.read_cached(span, footer, Reach::Cache).await? {
+                read.push(bytes);
+            } else {
+                return Ok(None);
             }
-            read
-        } else {
-            let reads = spans.iter().zip(footer.visit(&spans));
-            try_join_all(reads.map(|(span, wants_blocks)| self.read_remote(span.clone(), footer, wants_blocks))).await?
-        };
-        let part = |range: &Range<u64>| {
-            let at = spans.partition_point(|span| span.start <= range.start) - 1;
-            read[at].slice((range.start - spans[at].start) as usize..(range.end - spans[at].start) as usize)
-        };
-        Ok(ranges.iter().map(part).collect())
+        }
+        Ok(Some(parts_of(ranges, &spans, &read)))
     }
 
     async fn read_local(&self, range: Range<u64>, footer: &Footer) -> Result<Bytes> {
@@ -104,7 +130,7 @@ impl Object {
         }
         let may_learn = footer.pieces.is_none() && range.end - range.start < BLOCK_BYTES;
         let verified = match &footer.pieces {
-            Some(table) => self.read_with_table(&range, footer, table, true).await?,
+            Some(table) => self.read_with_table(&range, footer, table, Reach::File).await?,
             None if may_learn => self.read_with_learned(&range, footer).await?,
             None => None,
         };
@@ -123,13 +149,18 @@ impl Object {
     }
 
     async fn read_remote(&self, range: Range<u64>, footer: &Footer, wants_blocks: bool) -> Result<Bytes> {
-        if let Some(table) = &footer.pieces
-            && !self.is_cached(blocks_of(&range)).await
-            && let Some(bytes) = self.read_with_table(&range, footer, table, !wants_blocks).await?
-        {
-            return Ok(bytes);
+        match self.read_cached(&range, footer, if wants_blocks { Reach::Cache } else { Reach::File }).await? {
+            Some(bytes) => Ok(bytes),
+            None => self.read_shared(range, footer.checksums.as_ref()).await,
         }
-        self.read_shared(range, footer.checksums.as_ref()).await
+    }
+
+    /// Reads a range of a remote file without loading a block. Returns `None` if that is not possible.
+    async fn read_cached(&self, range: &Range<u64>, footer: &Footer, reach: Reach) -> Result<Option<Bytes>> {
+        match (self.read_at_once(range.clone()), &footer.pieces) {
+            (None, Some(table)) => self.read_with_table(range, footer, table, reach).await,
+            (bytes, _) => Ok(bytes),
+        }
     }
 
     /// Returns `None` unless the checksums of the range are known, and match.
@@ -145,60 +176,97 @@ impl Object {
         Ok(trim(&bytes, range).filter(|_| is_intact))
     }
 
-    /// Returns `None` if a piece does not match, or if the disk cache lacks the range and no request may be sent.
+    /// Returns `None` if a piece does not match, or is beyond the reach.
     async fn read_with_table(
         &self,
         range: &Range<u64>,
         footer: &Footer,
         table: &piece_sums::Table,
-        may_request: bool,
+        reach: Reach,
     ) -> Result<Option<Bytes>> {
-        let pieces = pieces_of(range);
-        let wanted = pieces.start * PIECE_BYTES..table.offset.min(pieces.end * PIECE_BYTES);
-        let key = (!self.is_local()).then(|| footer.version.child(format!("{wanted:?}")));
-        let cached = self.part_on_disk(key).await;
-        if range.is_empty() || range.end > table.offset || (cached.is_none() && !may_request) {
+        if range.is_empty() || range.end > table.offset {
             return Ok(None);
         }
+        let pieces = pieces_of(range);
+        let wanted = pieces.start * PIECE_BYTES..table.offset.min(pieces.end * PIECE_BYTES);
+        let key = || footer.version.child(format!("{wanted:?}"));
         let sections = pieces.start / SECTION_PIECES..pieces.end.div_ceil(SECTION_PIECES);
-        let sums = try_join_all(sections.clone().map(|section| self.stored_sums(footer, table, section)));
-        let (bytes, sums) = try_join(self.part(key, cached, wanted), sums).await?;
+        let sums = || try_join_all(sections.clone().map(|section| self.stored_sums(footer, table, section, reach)));
+        let (bytes, sums) = match self.cached_part(&wanted, key).await {
+            Some(bytes) => (bytes, sums().await?),
+            None if reach == Reach::File => try_join(self.fetch_part(wanted.clone(), key), sums()).await?,
+            None => return Ok(None),
+        };
+        let Some(sums) = sums.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
         let is_intact = bytes.chunks(PIECE_BYTES as usize).zip(pieces).all(|(piece, number)| {
             let (stored, _) = sums[(number / SECTION_PIECES - sections.start) as usize].0.as_chunks();
             stored.get((number % SECTION_PIECES) as usize) == Some(&table.sum(piece))
         });
         let verified = trim(&bytes, range).filter(|_| is_intact);
         if verified.is_none() {
-            // The damage would otherwise outlast the repair of the file.
-            let keys = sections.map(|section| footer.sums_key.block(section)).chain(key);
-            keys.for_each(|key| self.cache().remove(key));
+            // The damage would otherwise outlast the repair of the file. The checksums may have come from damaged blocks.
+            let keys = sections.map(|section| footer.sums_key.block(section)).chain([key()]);
+            let blocks = blocks_of(&table.bytes()).map(|index| self.key.block(index));
+            keys.chain(blocks).for_each(|key| self.cache().remove(key));
         }
         Ok(verified)
     }
 
-    async fn stored_sums(&self, footer: &Footer, table: &piece_sums::Table, section: u64) -> Result<Arc<StoredSums>> {
+    /// Returns `None` if the section is beyond the reach.
+    async fn stored_sums(
+        &self,
+        footer: &Footer,
+        table: &piece_sums::Table,
+        section: u64,
+        reach: Reach,
+    ) -> Result<Option<Arc<StoredSums>>> {
         let (key, start) = (footer.sums_key.block(section), table.offset + section * SECTION_PIECES * SUM_BYTES);
+        if let Some(sums) = self.cache().parsed(key) {
+            return Ok(Some(sums));
+        }
+        let range = start..table.bytes().end.min(start + SECTION_PIECES * SUM_BYTES);
+        if let Some(bytes) = self.cached_part(&range, || key).await {
+            return Ok(Some(self.cache().add_parsed(key, StoredSums(bytes.to_vec()), bytes.len())));
+        }
         let load = async {
-            let disk_key = (!self.is_local()).then_some(key);
-            let range = start..table.bytes().end.min(start + SECTION_PIECES * SUM_BYTES);
-            let bytes = self.part(disk_key, self.part_on_disk(disk_key).await, range).await?;
+            let bytes = self.fetch_part(range, || key).await?;
             Ok((StoredSums(bytes.to_vec()), bytes.len()))
         };
-        self.cache().get_or_parse(key, load).await
+        if reach == Reach::File { self.cache().get_or_parse(key, load).await.map(Some) } else { Ok(None) }
     }
 
-    async fn part_on_disk(&self, key: Option<Key>) -> Option<Bytes> {
-        self.cache().disk.get(key?).await.inspect(|_| self.count_part_hits("disk", 1))
-    }
-
-    /// Requests a range unless it was cached. The disk cache keeps it if it has a key.
-    async fn part(&self, key: Option<Key>, cached: Option<Bytes>, range: Range<u64>) -> Result<Bytes> {
-        if let Some(bytes) = cached {
-            return Ok(bytes);
+    /// Returns the unverified bytes of a remote file from its cached blocks, or from an entry of their own.
+    async fn cached_part(&self, range: &Range<u64>, key: impl Fn() -> Key) -> Option<Bytes> {
+        if self.is_local() {
+            return None;
         }
+        let bytes = match self.part_of_blocks(range) {
+            Some(bytes) => bytes,
+            None => self.cache().disk.get(key()).await?,
+        };
+        self.count_part_hits("disk", 1);
+        Some(bytes)
+    }
+
+    fn part_of_blocks(&self, range: &Range<u64>) -> Option<Bytes> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        for index in blocks_of(range) {
+            let (start, end) = (range.start.max(index * BLOCK_BYTES), range.end.min((index + 1) * BLOCK_BYTES));
+            let (key, offset) = (self.key.block(index), start % BLOCK_BYTES);
+            let output = &mut bytes[(start - range.start) as usize..(end - range.start) as usize];
+            if !self.cache().disk.read_part(key, offset, output) {
+                // The disk cache may be disabled, or may not have written the block yet.
+                output.copy_from_slice(self.cache().block(key)?.bytes.get(offset as usize..)?.get(..output.len())?);
+            }
+        }
+        Some(bytes.into())
+    }
+
+    /// Reads a range from the file. The disk cache keeps it if the file is remote.
+    async fn fetch_part(&self, range: Range<u64>, key: impl Fn() -> Key) -> Result<Bytes> {
         let bytes = self.request_part(range).await?;
-        if let Some(key) = key {
-            self.cache().disk.add(key, Bytes::copy_from_slice(&bytes)).await;
+        if !self.is_local() {
+            self.cache().disk.add(key(), Bytes::copy_from_slice(&bytes)).await;
         }
         Ok(bytes)
     }
