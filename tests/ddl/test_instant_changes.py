@@ -178,21 +178,10 @@ def test_an_older_snapshot_cannot_read_rewritten_rows(t, change):
         fails(old, f"TABLE {t.name}", "40001")
 
 
-@pytest.mark.parametrize(
-    ("first", "change", "reason"),
-    [
-        ("SELECT", "ADD c text DEFAULT repeat('x', 5000), ADD d int", "larger than 4 KiB"),
-        ("CREATE TYPE @_pair AS (a int, b text)", "ADD c @_pair DEFAULT '(1,x)'", "stored as a struct"),
-        ("ALTER TABLE @ ADD c cidr; UPDATE @ SET c = '10.0.0.1/32'", "ALTER c TYPE inet", "stores cidr and inet differently"),
-        ("ALTER TABLE @ ADD c int; UPDATE @ SET c = -id", "ALTER c TYPE oid", "stores integer and oid differently"),
-        ("ALTER TABLE @ ADD c numeric(38,38); UPDATE @ SET c = 0.5", "ALTER c TYPE numeric, ALTER n TYPE numeric", "differently"),
-    ],
-)
-def test_a_rewrite_is_announced(t, first, change, reason):
-    t.run(first)
-    t.compact()
-    ((column, detail),) = announced(t, f"ALTER TABLE @ {change}")
-    assert column == "c" and reason in detail
+def test_the_rewrite_for_a_default_that_fits_a_heap_only_when_compressed_is_announced(t):
+    assert not announced(t, "ALTER TABLE @ ADD b text DEFAULT repeat('x', 8000)")
+    ((column, detail),) = announced(t, "ALTER TABLE @ ADD c text DEFAULT repeat('x', 9000), ADD d int")
+    assert column == "c" and "larger than 8 KiB" in detail
 
 
 def test_the_rewrite_of_a_numeric_partition_column_is_announced(t):

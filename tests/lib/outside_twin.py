@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cached_property
+from ipaddress import ip_interface
 
 from compact import Compactor
 from exchange import SCHEMA, Lake
+from psycopg import Column
 from rest_endpoint import new_duckdb
 
 _numbers = itertools.count()
@@ -26,6 +29,21 @@ def comparable(value: object) -> object:
         case list() | tuple():
             return [comparable(element) for element in value]
     return value
+
+
+# Until the files have been filled, other engines see these types as they were before a conversion.
+CONVERTED = {
+    "int4": lambda value: int(value) % 2**32,
+    "oid": lambda value: int(value) % 2**32,
+    "cidr": lambda value: ip_interface(str(value)),
+    "inet": lambda value: ip_interface(str(value)),
+    "bpchar": lambda value: value.rstrip(" "),
+}
+
+
+def in_either_type(rows: Iterable[Iterable], columns: list[Column]) -> object:
+    convert = [CONVERTED.get(column.type_display.partition("(")[0], lambda value: value) for column in columns]
+    return comparable([[value if value is None else change(value) for value, change in zip(row, convert, strict=True)] for row in rows])
 
 
 class Table:
@@ -77,6 +95,7 @@ class Table:
         of_pyiceberg = table.scan().to_arrow()
         for found in of_pyiceberg, of_duckdb:
             names = ", ".join(f'"{name}"' for name in found.column_names)
-            expected = self.db.execute(f"SELECT {names} FROM {self.name}_heap ORDER BY id").fetchall()
-            assert comparable([list(row.values()) for row in found.sort_by("id").to_pylist()]) == comparable(expected)
+            expected = self.db.execute(f"SELECT {names} FROM {self.name}_heap ORDER BY id")
+            rows, columns = (row.values() for row in found.sort_by("id").to_pylist()), expected.description
+            assert in_either_type(rows, columns) == in_either_type(expected.fetchall(), columns)
         return of_pyiceberg.column_names

@@ -11,6 +11,7 @@ pub mod column_names;
 pub mod commit;
 pub mod config;
 pub mod conninfo;
+pub mod conversion;
 pub mod core_files;
 pub mod cpu_yield;
 pub mod credential_mask;

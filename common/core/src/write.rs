@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ident::TableRef, vector::Training};
+use crate::{conversion::Conversion, ident::TableRef, vector::Training};
 
 /// One statement's change to one table. It is applied completely or not at all, and adds at most one snapshot.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ pub enum ColumnChange {
     /// Gives a column a new, hidden field of another type, which is read from the former one in the existing files.
     Convert {
         name: String,
-        r#type: serde_json::Value,
+        conversion: Conversion,
         /// Other engines go on seeing the former field until the new one is revealed.
         keeps_stand_in: bool,
     },

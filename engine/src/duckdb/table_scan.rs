@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use coldfront_core::conversion::Conversion;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -55,8 +56,8 @@ pub struct Column {
     pub children: usize,
     /// The value in files that do not have the field.
     pub default: Option<Scalar>,
-    /// The elements of that value, if it is a list.
-    pub default_elements: Vec<Option<Scalar>>,
+    /// The [parts](coldfront_lake::parquet::adapt::nested_default) of that value, if it is a list or a struct.
+    pub nested_default: Vec<Option<Scalar>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,6 +133,8 @@ pub trait ScanFile: FileReader {
     fn constant(&self, field_id: i32) -> Option<&Option<Scalar>>;
     /// Returns the ID under which the file has a top-level column. It differs if the column's type has changed since.
     fn stored_id(&self, field_id: i32) -> i32;
+    /// Returns what gives the stored values of such a column its type, unless a cast does.
+    fn conversions(&self, field_id: i32) -> Vec<Conversion>;
     /// Returns the positions of the rows to skip.
     fn skipped_rows(&self) -> Option<&RoaringTreemap>;
     /// Returns a replacement for an error that DuckDB raised while it was reading this file.

@@ -215,11 +215,11 @@ impl Instance {
 
 pub fn description(metadata: &TableMetadata) -> Description {
     let omitted = unknown::columns(metadata).into_iter().map(|(name, kind)| json!({"name": name, "type": kind}));
-    let conversion = |field: &NestedFieldRef| {
-        Some((columns::name_of(field).to_owned(), conversions::target_type(metadata, field)?.to_string()))
+    let convertible = |field: &NestedFieldRef| {
+        Some((columns::name_of(field).to_owned(), conversions::convertible_type(metadata, field)?))
     };
     Description {
-        conversions: metadata.full_schema().as_struct().fields().iter().filter_map(conversion).collect(),
+        convertible: metadata.full_schema().as_struct().fields().iter().filter_map(convertible).collect(),
         represented: conversions::stand_ins(metadata).iter().map(|(field, _)| field.id).collect(),
         updated_ms: metadata.last_updated_ms(),
         uuid: (!metadata.uuid().is_nil()).then(|| metadata.uuid().to_string()),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use coldfront_core::conversion::Conversion;
 use coldfront_core::frame::Failure;
 use coldfront_core::sqlstate;
 use coldfront_lake::metadata::conversions;
@@ -207,6 +208,10 @@ impl ScanFile for OpenFile {
     fn stored_id(&self, field_id: i32) -> i32 {
         let is_in_file = |id| self.footer.columns.iter().any(|(stored, _)| *stored == Some(id));
         conversions::stored_id(&self.execution.scan.metadata, field_id, is_in_file).unwrap_or(field_id)
+    }
+
+    fn conversions(&self, field_id: i32) -> Vec<Conversion> {
+        conversions::steps(&self.execution.scan.metadata, field_id, self.stored_id(field_id))
     }
 
     fn skipped_rows(&self) -> Option<&RoaringTreemap> {

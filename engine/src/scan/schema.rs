@@ -38,10 +38,10 @@ fn add_column(columns: &mut Vec<Column>, metadata: &TableMetadata, field: &Neste
         },
         children: children.len(),
         default: defaults::of(metadata, field).as_ref().and_then(scalar),
-        default_elements: adapt::default_elements(metadata, field)
+        nested_default: adapt::nested_default(metadata, field)
             .into_iter()
             .flatten()
-            .map(|element| scalar(&element?))
+            .map(|part| scalar(&part?))
             .collect(),
     });
     children.into_iter().for_each(|child| add_column(columns, metadata, child));

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use coldfront_core::conversion::Conversion;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::write::{Column, ColumnChange};
@@ -67,18 +68,16 @@ pub fn alter_schema(
                 }
                 *Arc::make_mut(&mut fields[at]).field_type = wider;
             }
-            ColumnChange::Convert { name, r#type, keeps_stand_in } => {
-                let (at, kind): (_, Type) =
-                    (existing(name, sqlstate::UNDEFINED_COLUMN)?, parse(table, r#type.clone())?);
-                if conversions::target_type(metadata, &fields[at]).is_none_or(|target| kind != Type::Primitive(target))
-                {
-                    return Err(refuse(sqlstate::SYNTAX_OR_ACCESS, name, &format!("cannot be read as {kind}")));
-                }
-                last_id += 1;
-                let field = Arc::new(NestedField { id: last_id, field_type: kind.into(), ..(*fields[at]).clone() });
+            ColumnChange::Convert { name, conversion, keeps_stand_in } => {
+                let at = existing(name, sqlstate::UNDEFINED_COLUMN)?;
+                let Some(field) = conversions::converted_field(metadata, &fields[at], *conversion, &mut last_id) else {
+                    let problem = format!("cannot be read as {}", conversion.types().1);
+                    return Err(refuse(sqlstate::SYNTAX_OR_ACCESS, name, &problem));
+                };
+                let field = Arc::new(field);
                 // A sort order can only name a stored field.
                 let is_sort_key = metadata.default_sort_order().fields.iter().any(|key| key.source_id == fields[at].id);
-                hiding.convert(&fields[at], &field, *keeps_stand_in || is_sort_key);
+                hiding.convert(&fields[at], &field, *conversion, *keeps_stand_in || is_sort_key);
                 fields[at] = field;
             }
         }
@@ -121,7 +120,13 @@ impl<'a> Hiding<'a> {
     }
 
     /// Lets `field` take over the values, the default and the stand-in of `former`.
-    fn convert(&mut self, former: &NestedFieldRef, field: &NestedFieldRef, keeps_stand_in: bool) {
+    fn convert(
+        &mut self,
+        former: &NestedFieldRef,
+        field: &NestedFieldRef,
+        conversion: Conversion,
+        keeps_stand_in: bool,
+    ) {
         if self.fields.extract_if(.., |it| it.id == former.id).count() > 0 {
             self.stand_ins.iter_mut().filter(|(id, _)| *id == former.id).for_each(|(id, _)| *id = field.id);
         } else if keeps_stand_in {
@@ -130,19 +135,33 @@ impl<'a> Hiding<'a> {
         self.fields.push(field.clone());
         self.properties.insert(hidden::PROPERTY.to_owned(), json!(self.fields).to_string());
 
-        let ids = std::iter::once(former.id).chain(conversions::former_ids(self.metadata, former.id));
-        let ids: Vec<_> = ids.map(|id| id.to_string()).collect();
-        self.properties.insert(format!("{}{}", conversions::PROPERTY_PREFIX, field.id), ids.join(","));
-
-        let default = match (defaults::of(self.metadata, former), former.field_type.as_primitive_type()) {
-            (Some(PrimitiveLiteral::Int128(unscaled)), Some(PrimitiveType::Decimal { scale, .. })) => {
-                hex::encode(numeric::to_text(unscaled, *scale as u8))
-            }
-            (Some(PrimitiveLiteral::Long(micros)), _) => hex::encode(micros.to_le_bytes()),
-            _ => return,
-        };
-        self.properties.insert(format!("{}{}", defaults::PROPERTY_PREFIX, field.id), default);
+        let former_fields = conversions::property_after(self.metadata, former, conversion);
+        self.properties.insert(format!("{}{}", conversions::PROPERTY_PREFIX, field.id), former_fields);
+        if let Some(default) = converted_default(self.metadata, former, conversion) {
+            self.properties.insert(format!("{}{}", defaults::PROPERTY_PREFIX, field.id), hex::encode(default));
+        }
     }
+}
+
+/// Returns the default of a field in the binary serialization of its next type.
+fn converted_default(metadata: &TableMetadata, former: &NestedField, conversion: Conversion) -> Option<Vec<u8>> {
+    let text = match (defaults::of(metadata, former)?, former.field_type.as_primitive_type()) {
+        // PostgreSQL prints an array in the same way for both types.
+        (PrimitiveLiteral::String(array), None) => return Some(array.into()),
+        (PrimitiveLiteral::Long(micros), _) => return Some(micros.to_le_bytes().into()),
+        (PrimitiveLiteral::Int128(unscaled), Some(PrimitiveType::Decimal { scale, .. })) => {
+            numeric::to_text(unscaled, *scale as u8)
+        }
+        (PrimitiveLiteral::Int(number), _) => number.to_string(),
+        (PrimitiveLiteral::String(text), _) => text,
+        _ => return None,
+    };
+    let text = conversion.apply(&text);
+    Some(if conversion == Conversion::Signed {
+        text.parse::<i32>().ok()?.to_le_bytes().into()
+    } else {
+        text.as_bytes().into()
+    })
 }
 
 /// See "Schema Evolution" in the table specification.

@@ -1,18 +1,19 @@
 -- Changes of type for which PostgreSQL keeps its rows and Iceberg has no promotion. The data files stay as they are,
 -- and the engine converts their values when it reads them. See common/lake/src/metadata/conversions.rs.
 
--- Returns the columns of a real table whose values the lake still stores in another way. The Iceberg type is the new
--- one, or NULL if the change is no such conversion.
-CREATE OR REPLACE FUNCTION coldfront._converted_columns(p_table regclass)
-    RETURNS TABLE (name name, type text, iceberg_type text)
+CREATE OR REPLACE FUNCTION coldfront._conversion(p_from text, p_to text) RETURNS jsonb
+    LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_conversion_wrapper';
+
+-- Returns the columns of a real table whose values the lake still stores in another way. The conversion is NULL if the
+-- engine has none for the change, and the source is the stored type that it needs. Only a timestamp is relabeled,
+-- which means that both fields hold the same numbers.
+CREATE OR REPLACE FUNCTION coldfront._conversions(p_table regclass)
+    RETURNS TABLE (name name, former_type text, type text, conversion text, source text, is_relabeled boolean)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT name, t.type,
-           CASE WHEN ARRAY[o::regtype, n::regtype] @> '{timestamp, timestamptz}'
-                     OR o::regtype = 'numeric'::regtype AND n::regtype = 'numeric'::regtype
-                THEN coldfront._iceberg_type(n) #>> '{}' END
+    SELECT name, c.type, t.type, k ->> 'name', k ->> 'source', (k ->> 'source') ^@ 'timestamp'
       FROM coldfront._stored_columns(p_table) AS t
       JOIN coldfront._columns(coldfront._foreign_table((coldfront._entry_of(p_table)).foreign_table)) AS c USING (name),
-           coldfront._base_type(c.type) AS o, coldfront._base_type(t.type) AS n
+           coldfront._conversion(c.type, t.type) AS k
      WHERE NOT coldfront._stores_alike(c.type, t.type);
 $$;
 
@@ -35,15 +36,13 @@ BEGIN
         RETURN (SELECT jsonb_object_agg(name, v_reason) FROM unnest(coldfront._retyped_columns(p_table)) AS name);
     END IF;
     RETURN (SELECT jsonb_object_agg(name, reason) FILTER (WHERE reason IS NOT NULL)
-              FROM coldfront._converted_columns(p_table) AS c
-              JOIN coldfront._columns(coldfront._foreign_table(v_entry.foreign_table)) AS o USING (name),
+              FROM coldfront._conversions(p_table) AS c,
                    coalesce(v_reason, CASE
-                       WHEN v_description -> 'conversions' ->> name = c.iceberg_type THEN NULL
-                       WHEN c.iceberg_type IS DISTINCT FROM 'string'
-                            OR coldfront._base_type(o.type) = 'numeric(38,38)'
-                           THEN format('The lake stores %s and %s differently.', o.type, c.type)
-                       ELSE 'The new type is stored as a string, which has other partitions, and partition_by names '
-                            'the column or has named it.' END) AS reason);
+                       WHEN v_description -> 'convertible' ->> name = c.source THEN NULL
+                       WHEN c.conversion IS NULL OR v_description -> 'convertible' ? name
+                           THEN format('The lake stores %s and %s differently.', c.former_type, c.type)
+                       ELSE 'The new type has other partitions, and partition_by names the column or has named it.'
+                       END) AS reason);
 END
 $$;
 
@@ -55,12 +54,12 @@ DECLARE
     v_cold   regclass := coldfront._foreign_table(v_entry.foreign_table);
     v_column record;
 BEGIN
-    FOR v_column IN SELECT * FROM coldfront._converted_columns(p_table) WHERE iceberg_type IS NOT NULL LOOP
-        -- A decimal stand-in forces a rewrite as soon as a value does not fit it, so it needs a reader.
+    FOR v_column IN SELECT * FROM coldfront._conversions(p_table) WHERE conversion IS NOT NULL LOOP
+        -- Any other stand-in may force a rewrite as soon as a value does not fit it, so it needs a reader.
         PERFORM coldfront._lake_action(v_entry.iceberg_table, 'alter_schema', jsonb_build_array(jsonb_build_object(
             'convert', jsonb_build_object(
-                'name', v_column.name, 'type', v_column.iceberg_type,
-                'keeps_stand_in', v_column.iceberg_type <> 'string' OR coldfront._has_other_readers()))));
+                'name', v_column.name, 'conversion', v_column.conversion,
+                'keeps_stand_in', v_column.is_relabeled OR coldfront._has_other_readers()))));
         PERFORM coldfront._ddl(p_table,
             format('ALTER FOREIGN TABLE %s ALTER %I TYPE %s', v_cold, v_column.name, v_column.type));
         PERFORM coldfront._ddl(p_table, coldfront._default_marker(v_entry.foreign_table, v_column.name))

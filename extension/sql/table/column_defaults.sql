@@ -44,17 +44,14 @@ CREATE OR REPLACE FUNCTION coldfront._hiding_obstacle(p_description jsonb, p_is_
 $$;
 
 -- Returns why the data files must get the default of a new column at once, or NULL.
-CREATE OR REPLACE FUNCTION coldfront._default_obstacle(p_table regclass, p_column name, p_is_shared boolean)
+CREATE OR REPLACE FUNCTION coldfront._default_obstacle(p_table regclass, p_is_shared boolean)
     RETURNS text LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(
                coldfront._hiding_obstacle(d, p_is_shared),
                CASE WHEN (coldfront._table(v)).is_adopted IS NOT FALSE
                          AND NOT current_setting('coldfront.defer_defaults')::boolean
                         THEN 'Automatic maintenance would not fill the files later, because the table was adopted.'
-                    WHEN NOT EXISTS (SELECT FROM jsonb_array_elements(d -> 'columns') AS f
-                                      WHERE coldfront._column_of_alias(f ->> 'name') = p_column AND 'string' IN (
-                                                jsonb_typeof(f -> 'type'), jsonb_typeof(f -> 'type' -> 'element')))
-                        THEN 'A default that is stored as a struct cannot be recorded in the table''s metadata.' END)
+                    END)
       FROM coldfront._entry_of(p_table) AS v, coldfront._describe_lake_table(v.iceberg_table) AS d;
 $$;
 
@@ -137,7 +134,7 @@ END
 $$;
 
 -- Whether the periodic drain of a table should wait for the compactor to fill its hidden columns. A drain would fill
--- them itself if it had a value that a decimal stand-in cannot hold or, with a REST catalog, another value than the
+-- them itself if it had a value that a stand-in cannot hold or, with a REST catalog, another value than the
 -- default. See engine/src/txn/hidden_columns.rs.
 CREATE OR REPLACE FUNCTION coldfront._drain_awaits_columns(p_relation regclass) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -151,10 +148,12 @@ CREATE OR REPLACE FUNCTION coldfront._drain_awaits_columns(p_relation regclass) 
                      OR NOT coldfront._has_other_readers() THEN false
                 WHEN coldfront._lake_is_embedded()
                     THEN EXISTS (SELECT FROM coldfront._hidden_fields(v)
-                                  WHERE has_stand_in AND type = 'string' AND updated_at > now() - interval '1 hour')
+                                  WHERE has_stand_in AND NOT type ^@ 'timestamp'
+                                    AND updated_at > now() - interval '1 hour')
                 WHEN EXISTS (SELECT FROM coldfront.lake_state
                               WHERE iceberg_table = v.iceberg_table AND committed_at > now() - interval '1 hour')
-                    THEN EXISTS (SELECT FROM coldfront._hidden_fields(v) WHERE NOT has_stand_in OR type = 'string')
+                    THEN EXISTS (SELECT FROM coldfront._hidden_fields(v)
+                                  WHERE NOT (has_stand_in AND type ^@ 'timestamp'))
                 ELSE false END
       FROM coldfront._entry_of(p_relation) AS v;
 $$;

@@ -128,9 +128,12 @@ BEGIN
                       = (o.opcfamily, o.opcintype, o.opcintype, 3))))
             THEN 'a unique index whose operator class has an equality of its own' END;
     IF v_what IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: table % cannot have % because its rows are stored in Iceberg',
+        RAISE EXCEPTION 'coldfront: table % cannot have % while it keeps rows in Iceberg',
             v_index.indrelid::regclass, v_what
-            USING ERRCODE = '0A000', HINT = 'A key can consist of any columns and of expressions on them.';
+            USING ERRCODE = '0A000',
+                  HINT = CASE WHEN v_what = 'an exclusion constraint'
+                              THEN 'Only a table that is tiered by partitions can have an exclusion constraint.'
+                              ELSE 'A key can consist of any columns and of expressions on them.' END;
     END IF;
     RETURN CASE WHEN v_index.indisready THEN coldfront._duplicates_query(p_index, false) END;
 END

@@ -1,10 +1,10 @@
-//! Recognizes the changes of type that alter neither PostgreSQL's values nor those in the lake.
+//! Recognizes the changes of type that keep PostgreSQL's values, and what they mean for those in the lake.
 
-use coldfront_core::types::ColumnType;
+use coldfront_core::{conversion::Conversion, types::ColumnType};
 use pgrx::pg_sys::{self, NodeTag as Tag, Oid};
 
 use super::{
-    column_types::{base_type, column_type},
+    column_types::{PADDED_TEXT, base_type, column_type},
     nested::Storage,
 };
 use crate::pg::{gate::Unprivileged, node, syscache};
@@ -23,6 +23,34 @@ pub fn keeps_stored_values(from: Type, to: Type) -> bool {
         ty != ColumnType::Bpchar && (base == pg_sys::XMLOID || matches!(category(base), b'S' | b'V'))
     };
     (is_same || (is_verbatim(old, from.0) && is_verbatim(new, to.0))) && is_relabeling(from, to)
+}
+
+/// Returns how the lake's values follow a change of type, provided that PostgreSQL keeps its own. The flag says that the
+/// conversion applies to the elements of a list.
+pub fn conversion(from: Type, to: Type) -> Option<(Conversion, bool)> {
+    use ColumnType::{Bpchar, Int4, Numeric, Timestamp, Timestamptz};
+    let (old, new, is_list) = match (Storage::of(from.0, from.1).ok()?, Storage::of(to.0, to.1).ok()?) {
+        (Storage::List(old), Storage::List(new)) => (*old, *new, true),
+        (old, new) => (old, new, false),
+    };
+    let (Storage::Scalar(old), Storage::Scalar(new)) = (old, new) else { return None };
+    let is_text_of = |ty: ColumnType, of: Oid| ty == ColumnType::AsText { type_oid: of.to_u32() };
+    let conversion = match (old, new) {
+        (Numeric { .. }, _) if is_text_of(new, pg_sys::NUMERICOID) => Conversion::Decimal,
+        (Bpchar, PADDED_TEXT) => {
+            Conversion::Pad(u32::try_from(base_type(from.0, from.1).1).ok()?.checked_sub(pg_sys::VARHDRSZ as u32)?)
+        }
+        // PostgreSQL rewrites the table for any other change of an array's elements.
+        _ if is_list => return None,
+        (PADDED_TEXT, Bpchar) => Conversion::Trim,
+        (Timestamptz, Timestamp) => Conversion::ToTimestamp,
+        (Timestamp, Timestamptz) => Conversion::ToTimestamptz,
+        (Int4, _) if is_text_of(new, pg_sys::OIDOID) => Conversion::Unsigned,
+        (_, Int4) if is_text_of(old, pg_sys::OIDOID) => Conversion::Signed,
+        _ if is_text_of(old, pg_sys::CIDROID) && is_text_of(new, pg_sys::INETOID) => Conversion::Host,
+        _ => return None,
+    };
+    Some((conversion, is_list))
 }
 
 /// Whether strings that differ in one type may be equal in the other, as in `text` and `citext`.

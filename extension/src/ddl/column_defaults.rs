@@ -36,8 +36,8 @@ use crate::{
     txn,
 };
 
-/// Every later metadata file of the table repeats the value.
-const VALUE_MAX_BYTES: usize = 4096;
+/// Every later metadata file of the table repeats the value. PostgreSQL records a larger one only if it can compress it.
+const VALUE_MAX_BYTES: usize = 8192;
 
 /// A table within these limits is rewritten in about a second.
 const SMALL_ROWS: u64 = 300_000;
@@ -81,11 +81,11 @@ pub(super) fn apply(table: pg_sys::Oid, foreign_table: pg_sys::Oid, mut defaults
 
 /// Returns the value to record, or the reason why the files must get it at once.
 fn deferrable_value(table: pg_sys::Oid, default: &ColumnDefault) -> std::result::Result<Vec<u8>, String> {
-    let query = "SELECT coldfront._default_obstacle($1::pg_catalog.regclass, $2::pg_catalog.name, $3)";
-    call::<String>(table, query, &[default.name.as_str().into(), mesh::is_member().into()]).map_or(Ok(()), Err)?;
+    let query = "SELECT coldfront._default_obstacle($1::pg_catalog.regclass, $2)";
+    call::<String>(table, query, &[mesh::is_member().into()]).map_or(Ok(()), Err)?;
     match serialize(default) {
         Some(value) if value.len() <= VALUE_MAX_BYTES => Ok(value),
-        Some(_) => Err("The default is larger than 4 KiB, and every metadata file would have to repeat it.".into()),
+        Some(_) => Err("The default is larger than 8 KiB, and every metadata file would have to repeat it.".into()),
         None => Err("The default cannot be recorded in the table's metadata.".into()),
     }
 }

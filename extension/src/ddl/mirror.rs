@@ -88,16 +88,15 @@ fn converts_on_reading(table: pg_sys::Oid) -> bool {
         }
         return false;
     }
-    let query = "SELECT pg_catalog.bool_or(iceberg_type OPERATOR(pg_catalog.=) 'string') \
-                   FROM coldfront._converted_columns($1::pg_catalog.regclass)";
-    call(table, query, &[]).is_some_and(|becomes_text| size.should_defer(table, becomes_text))
+    let query = "SELECT pg_catalog.bool_or(NOT is_relabeled) FROM coldfront._conversions($1::pg_catalog.regclass)";
+    call(table, query, &[]).is_some_and(|may_be_hidden| size.should_defer(table, may_be_hidden))
 }
 
 pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     let (changes, mut is_obsolete) = (table_changes::of(table), is_lake_obsolete(table));
     let is_rewritten = changes.iter().any(Change::affects_columns)
         && (is_obsolete || (changes.contains(&Change::Converted) && !converts_on_reading(table)));
-    // PostgreSQL keeps its rows for some changes that the lake cannot follow, such as from `cidr` to `inet`.
+    // PostgreSQL keeps its rows for some changes that the lake cannot follow, such as those of a partition column.
     if is_rewritten && !is_obsolete {
         let rewrite = open_files(table, None, &changes)?;
         // SAFETY: the rewrite copies each row into buffers of its own.

@@ -22,6 +22,14 @@ fn _is_relabeling(from: &str, to: &str) -> bool {
     relabel::keeps_stored_values(parse(from).or_raise(), parse(to).or_raise())
 }
 
+/// Returns the name of the conversion between two types, and the stored type to which it applies.
+#[pg_extern]
+fn _conversion(from: &str, to: &str) -> Option<JsonB> {
+    let (conversion, is_list) = relabel::conversion(parse(from).or_raise(), parse(to).or_raise())?;
+    let source = format!("{}{}", conversion.types().0, if is_list { "[]" } else { "" });
+    Some(JsonB(json!({"name": conversion, "source": source})))
+}
+
 /// Returns the Iceberg type of a PostgreSQL type, in the format of table metadata.
 #[pg_extern]
 fn _iceberg_type(declared: &str) -> JsonB {

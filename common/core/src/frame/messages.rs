@@ -402,8 +402,9 @@ pub struct Description {
     /// The fields of the current schema, in the format of table metadata.
     pub columns: Vec<serde_json::Value>,
     pub properties: HashMap<String, String>,
-    /// The type to which a column can be converted without new files, by the name of the column.
-    pub conversions: HashMap<String, String>,
+    /// The columns that can be converted without new files, by name. Each has its type without a precision, such as
+    /// `decimal`, or `decimal[]` for a list.
+    pub convertible: HashMap<String, String>,
     /// The IDs of the hidden fields that other engines see with their former types.
     pub represented: Vec<i32>,
     pub updated_ms: i64,

@@ -30,7 +30,7 @@ enum Origin {
 /// Streams the given rows in the order of their positions.
 pub async fn read<'a>(
     reader: &Reader,
-    metadata: &TableMetadata,
+    metadata: &'a TableMetadata,
     rows: &'a Rows,
 ) -> Result<BoxStream<'a, Result<RecordBatch>>> {
     let (source, path) = (rows.file.open(reader.io()).await?, &rows.file.path);
@@ -47,7 +47,7 @@ pub async fn read<'a>(
         let mask: Vec<bool> = range.map(|position| rows.positions.contains(position)).collect();
         let batch = filter_record_batch(&batch, &mask.into()).in_arrow(&what)?;
         let columns = schema.fields().iter().zip(&origins).map(|(field, origin)| match origin {
-            Origin::Column(index) => adapt::array(batch.column(*index), &stored[*index], field, path),
+            Origin::Column(index) => adapt::stored_array(batch.column(*index), &stored[*index], field, metadata, path),
             Origin::Constant(value) => adapt::repeat(value, field.data_type(), batch.num_rows()).in_arrow(&what),
             Origin::Null => Ok(new_null_array(field.data_type(), batch.num_rows())),
         });

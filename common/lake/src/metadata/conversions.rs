@@ -1,5 +1,4 @@
-//! Changes of type that Iceberg has no promotion for, although PostgreSQL keeps the values: between `timestamp` and
-//! `timestamptz`, and from a decimal to the text of a `numeric`.
+//! [Changes of type](Conversion) that Iceberg has no promotion for, although PostgreSQL keeps the values.
 //!
 //! The column gets a new, [hidden](super::hidden) field. A table property lists its *former* fields, from which it takes its
 //! values in the files that lack it. Like a [default](super::defaults), that property is never removed.
@@ -11,19 +10,47 @@
 
 use std::sync::Arc;
 
-use iceberg::spec::{DataFile, NestedField, NestedFieldRef, PrimitiveType, Schema, SchemaRef, TableMetadata, Type};
+use coldfront_core::conversion::Conversion;
+use iceberg::spec::{
+    DataFile, ListType, NestedField, NestedFieldRef, PrimitiveType, Schema, SchemaRef, TableMetadata, Type,
+};
 
-use super::{FullSchema, hidden};
+use super::{FullSchema, defaults, hidden};
 
-/// The property of a field has the IDs of its former fields, newest first and separated by commas.
+/// The property of a field has the IDs of its former fields, newest first and separated by commas. An ID is followed by a
+/// colon and the conversion to the next newer field, unless a plain cast does that.
 pub const PROPERTY_PREFIX: &str = "coldfront.former-fields.";
 
 pub fn property(metadata: &TableMetadata, field_id: i32) -> Option<&String> {
     metadata.properties().get(&format!("{PROPERTY_PREFIX}{field_id}"))
 }
 
+fn former_fields(metadata: &TableMetadata, field_id: i32) -> impl Iterator<Item = (i32, Option<Conversion>)> {
+    let parse = |entry: &str| match entry.split_once(':') {
+        Some((id, conversion)) => Some((id.parse().ok()?, Some(conversion.parse().ok()?))),
+        None => Some((entry.parse().ok()?, None)),
+    };
+    property(metadata, field_id).into_iter().flat_map(|entries| entries.split(',')).filter_map(parse)
+}
+
 pub fn former_ids(metadata: &TableMetadata, field_id: i32) -> Vec<i32> {
-    property(metadata, field_id).into_iter().flat_map(|ids| ids.split(',')).filter_map(|id| id.parse().ok()).collect()
+    former_fields(metadata, field_id).map(|(id, _)| id).collect()
+}
+
+/// Returns the conversions that lead from the stored field to a column's current one. None are needed if a cast does that.
+pub fn steps(metadata: &TableMetadata, field_id: i32, stored_id: i32) -> Vec<Conversion> {
+    let former = Vec::from_iter(former_fields(metadata, field_id));
+    let Some(at) = former.iter().position(|(id, _)| *id == stored_id) else { return Vec::new() };
+    former[..=at].iter().rev().filter_map(|(_, conversion)| *conversion).collect()
+}
+
+/// Returns the property of the field that a conversion makes of `former`.
+pub fn property_after(metadata: &TableMetadata, former: &NestedField, conversion: Conversion) -> String {
+    // DuckDB needs a digit before the point to print a decimal as PostgreSQL does.
+    let is_cast = is_relabeled(former)
+        || matches!(*former.field_type, Type::Primitive(PrimitiveType::Decimal { scale: ..38, .. }));
+    let entry = if is_cast { former.id.to_string() } else { format!("{}:{conversion}", former.id) };
+    property(metadata, former.id).map_or(entry.clone(), |earlier| format!("{entry},{earlier}"))
 }
 
 /// Returns the ID of the field from which a column is read in a file, or `None` if the file has no such field.
@@ -34,20 +61,41 @@ pub fn stored_id(metadata: &TableMetadata, field_id: i32, is_in_file: impl Fn(i3
     }
 }
 
-/// Returns the type to which a field can be converted without new files.
-pub fn target_type(metadata: &TableMetadata, field: &NestedField) -> Option<PrimitiveType> {
-    if field.required {
+/// Describes the type of a field as [`Conversion::types`] does, with brackets for a list. Returns `None` if the field cannot
+/// be converted without new files.
+pub fn convertible_type(metadata: &TableMetadata, field: &NestedField) -> Option<String> {
+    // Only timestamps keep their partitions.
+    let mut partitions = metadata.partition_specs_iter().flat_map(|spec| spec.fields());
+    if field.required || (!is_relabeled(field) && partitions.any(|partition| partition.source_id == field.id)) {
         return None;
     }
-    let mut partitions = metadata.partition_specs_iter().flat_map(|spec| spec.fields());
-    let is_partitioned = partitions.any(|partition| partition.source_id == field.id);
-    match field.field_type.as_primitive_type()? {
-        PrimitiveType::Timestamp => Some(PrimitiveType::Timestamptz),
-        PrimitiveType::Timestamptz => Some(PrimitiveType::Timestamp),
-        // Text has other partitions. DuckDB needs a digit before the point to print a decimal as PostgreSQL does.
-        PrimitiveType::Decimal { scale: ..38, .. } if !is_partitioned => Some(PrimitiveType::String),
-        _ => None,
+    let name = |kind: &Type| match kind.as_primitive_type()? {
+        PrimitiveType::Decimal { .. } => Some("decimal".to_owned()),
+        other => Some(other.to_string()),
+    };
+    match &*field.field_type {
+        Type::List(list) => Some(name(&list.element_field.field_type)? + "[]"),
+        kind => name(kind),
     }
+}
+
+/// Returns the field that a conversion makes of another, if it is possible. Its IDs follow `last_id`.
+pub fn converted_field(
+    metadata: &TableMetadata,
+    former: &NestedField,
+    conversion: Conversion,
+    last_id: &mut i32,
+) -> Option<NestedField> {
+    let (from, to) = conversion.types();
+    convertible_type(metadata, former).filter(|kind| kind.trim_end_matches("[]") == from)?;
+    let mut kind: Type = serde_json::from_value(to.into()).ok()?;
+    *last_id += 1;
+    let id = *last_id;
+    if matches!(*former.field_type, Type::List(_)) {
+        *last_id += 1;
+        kind = Type::List(ListType::new(NestedField::list_element(*last_id, kind, false).into()));
+    }
+    Some(NestedField { id, field_type: kind.into(), ..former.clone() })
 }
 
 /// Whether the former fields of a converted field hold the same numbers, so that they can store and bound all its values.
@@ -95,14 +143,14 @@ pub fn file_schema(metadata: &TableMetadata) -> SchemaRef {
     let mut fields = full.as_struct().fields().to_vec();
     missing.into_iter().for_each(|(_, stand_in)| append_stand_in(&mut fields, stand_in));
     let schema = Schema::builder().with_schema_id(full.schema_id()).with_fields(fields).build();
-    Arc::new(schema.expect("a stand-in is a primitive field with a free ID and a free name"))
+    Arc::new(schema.expect("a stand-in has free IDs and a free name"))
 }
 
 /// Whether a new data file has all values of a hidden field in its stand-in. The writer stores NULL for one that does not
 /// fit. A file of raw SQL has only the stand-in.
 pub fn is_represented_in(file: &DataFile, field: &NestedField, stand_in: &NestedField) -> bool {
-    let nulls = |field: &NestedField| file.null_value_counts().get(&field.id);
+    let nulls = |field: &NestedField| file.null_value_counts().get(&defaults::counted_id(field));
     is_relabeled(field)
-        || !file.value_counts().contains_key(&field.id)
+        || !file.value_counts().contains_key(&defaults::counted_id(field))
         || nulls(field).is_some_and(|count| Some(count) == nulls(stand_in))
 }

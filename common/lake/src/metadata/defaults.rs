@@ -10,11 +10,12 @@ use super::conversions;
 
 pub const PROPERTY_PREFIX: &str = "coldfront.initial-default.";
 
-/// Returns the default of a field, from the schema or from its property. That of a list is the text of PostgreSQL's array.
+/// Returns the default of a field, from the schema or from its property. That of a list or a struct is the text
+/// of PostgreSQL's value.
 pub fn of(metadata: &TableMetadata, field: &NestedField) -> Option<PrimitiveLiteral> {
     match &field.initial_default {
         Some(value) => Literal::as_primitive_literal(value),
-        None if matches!(*field.field_type, Type::List(_)) => {
+        None if matches!(*field.field_type, Type::List(_) | Type::Struct(_)) => {
             decode(property(metadata, field.id)?, &PrimitiveType::String)
         }
         None => decode(property(metadata, field.id)?, field.field_type.as_primitive_type()?),
@@ -42,11 +43,16 @@ pub fn counted_ids(metadata: &TableMetadata) -> Vec<(i32, i32)> {
     let schema = conversions::file_schema(metadata);
     let has_property = |id| property(metadata, id).or(conversions::property(metadata, id)).is_some();
     let fields = schema.as_struct().fields().iter().filter(|field| has_property(field.id));
-    let counted = |field: &NestedField| match &*field.field_type {
-        Type::List(list) => list.element_field.id,
+    fields.map(|field| (field.id, counted_id(field))).collect()
+}
+
+/// Manifests count only the values of primitive fields, so the first of those stands for a list or a struct.
+pub fn counted_id(field: &NestedField) -> i32 {
+    match &*field.field_type {
+        Type::List(list) => counted_id(&list.element_field),
+        Type::Struct(members) => members.fields().first().map_or(field.id, |first| counted_id(first)),
         _ => field.id,
-    };
-    fields.map(|field| (field.id, counted(field))).collect()
+    }
 }
 
 /// Returns those of the [`counted_ids`] that a data file may lack. ColdFront counts the values of these columns whatever

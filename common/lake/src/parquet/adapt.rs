@@ -17,6 +17,7 @@ use iceberg::spec::{NestedField, PrimitiveLiteral, PrimitiveType, Schema, TableM
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use parquet::schema::types::ColumnDescriptor;
 
+use super::converted;
 use crate::error::{InArrow, InIceberg, LakeError, Result};
 use crate::metadata::{conversions, defaults};
 
@@ -97,7 +98,7 @@ pub fn stored_batch(
         let missing = field_id(field).filter(|id| column(rows, *id).is_none());
         let former = missing.and_then(|id| conversions::stored_id(metadata, id, |id| column(rows, id).is_some()));
         if let Some((values, from)) = former.and_then(|id| column(rows, id)) {
-            return array(values, &from, field, what);
+            return stored_array(values, &from, field, metadata, what);
         }
         match missing.and_then(|id| defaults::of(metadata, conversions::file_schema(metadata).field_by_id(id)?)) {
             Some(value) => repeat(&value, field.data_type(), rows.num_rows()).in_arrow(what),
@@ -108,18 +109,57 @@ pub fn stored_batch(
     RecordBatch::try_new(Arc::clone(target), columns).in_arrow(what)
 }
 
-/// Returns the elements of the default of a list column, or `None` if it is no such column or has no valid default.
-pub fn default_elements(metadata: &TableMetadata, field: &NestedField) -> Option<Vec<Option<PrimitiveLiteral>>> {
-    let Type::List(list) = &*field.field_type else { return None };
-    let lists = repeat(&defaults::of(metadata, field)?, &type_to_arrow_type(&field.field_type).ok()?, 1).ok()?;
-    let elements = arrow_primitive_to_literal(&lists.as_list::<i32>().value(0), &list.element_field.field_type).ok()?;
-    Some(elements.into_iter().map(|element| element?.as_primitive_literal()).collect())
+/// Like [`array`], for a column of a data file, which may be a former field of `to`.
+pub fn stored_array(
+    values: &ArrayRef,
+    from: &Field,
+    to: &Field,
+    metadata: &TableMetadata,
+    what: &str,
+) -> Result<ArrayRef> {
+    let ids = field_id(to).zip(field_id(from));
+    match ids.map(|(id, stored)| conversions::steps(metadata, id, stored)).filter(|steps| !steps.is_empty()) {
+        Some(steps) => converted::forward(values, &steps, to.data_type()).in_arrow(what),
+        None => array(values, from, to, what),
+    }
+}
+
+/// Returns the parts of the default of a list or a struct in preorder, or `None` if the field is neither or has no valid
+/// default. A list or a struct that is not NULL has the number of its parts.
+pub fn nested_default(metadata: &TableMetadata, field: &NestedField) -> Option<Vec<Option<PrimitiveLiteral>>> {
+    let value = defaults::of(metadata, field).filter(|_| field.field_type.is_nested())?;
+    let (values, mut parts) = (repeat(&value, &type_to_arrow_type(&field.field_type).ok()?, 1).ok()?, Vec::new());
+    push_parts(&values, &field.field_type, &mut parts).map(|()| parts)
+}
+
+/// The array has one value. Iceberg's library converts only the primitive ones, because it would make a NULL list empty.
+fn push_parts(value: &ArrayRef, kind: &Type, parts: &mut Vec<Option<PrimitiveLiteral>>) -> Option<()> {
+    let children: Vec<(ArrayRef, &Type)> = match kind {
+        Type::List(list) if value.is_valid(0) => {
+            let elements = value.as_list_opt::<i32>()?.value(0);
+            (0..elements.len()).map(|at| (elements.slice(at, 1), &*list.element_field.field_type)).collect()
+        }
+        Type::Struct(members) if value.is_valid(0) => {
+            let kinds = members.fields().iter().map(|member| &*member.field_type);
+            value.as_struct_opt()?.columns().iter().cloned().zip(kinds).collect()
+        }
+        _ if value.is_null(0) => {
+            parts.push(None);
+            return Some(());
+        }
+        _ => {
+            parts.push(arrow_primitive_to_literal(value, kind).ok()?.pop()??.as_primitive_literal());
+            return Some(());
+        }
+    };
+    parts.push(Some(PrimitiveLiteral::Long(children.len() as i64)));
+    children.iter().try_for_each(|(child, kind)| push_parts(child, kind, parts))
 }
 
 pub fn repeat(value: &PrimitiveLiteral, kind: &DataType, rows: usize) -> Result<ArrayRef, arrow_schema::ArrowError> {
     use PrimitiveLiteral as L;
     let array: ArrayRef = match value {
-        L::String(text) if matches!(kind, DataType::List(_)) => {
+        L::String(text) if matches!(kind, DataType::List(_) | DataType::Struct(_)) => {
             return crate::nested::from_text(&StringArray::from_iter_values(vec![text; rows]), kind);
         }
         L::Boolean(value) => Arc::new(BooleanArray::from(vec![*value; rows])),

@@ -127,7 +127,7 @@ fn metrics_mode(metadata: &TableMetadata, id: i32) -> String {
     // The counts show that the file has the column, and that a stand-in has all its values.
     let needs_counts = || {
         defaults::counted_ids(metadata).iter().any(|(_, counted)| *counted == id)
-            || conversions::represented_id(metadata, id) != id
+            || conversions::stand_ins(metadata).iter().any(|(_, stand_in)| defaults::counted_id(stand_in) == id)
     };
     match mode.unwrap_or_default() {
         mode if mode == "none" && needs_counts() => "counts".to_owned(),

@@ -3,6 +3,7 @@
 pub mod adapt;
 mod bloom;
 pub mod checksum;
+pub mod converted;
 pub mod data_file;
 mod dictionary;
 pub mod direct;

@@ -4,16 +4,19 @@ use std::cmp::Ordering;
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
+use coldfront_core::conversion::{self, Conversion};
 use roaring::RoaringTreemap;
 
 use super::file_system::Reader;
-use super::{Call, Text, slice};
+use super::{Call, Output, Text, slice};
 use crate::duckdb::Error;
 use crate::duckdb::table_scan::{Comparison, FileCursor, Filter, RegisteredScan, Scalar, ScanFile, TableScan, Target};
 
 type Scan = Arc<dyn TableScan>;
 type Cursor = Box<dyn FileCursor>;
 type File = Arc<dyn ScanFile>;
+
+struct Conversions(Vec<Conversion>);
 
 /// The first of DuckDB's virtual columns is `filename`.
 const FILE_NAME_COLUMN: u64 = 1 << 63;
@@ -181,13 +184,13 @@ extern "C" fn cf_scan_column<'a>(scan: &'a Scan, position: usize, output: &mut M
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn cf_scan_default_element<'a>(
+extern "C" fn cf_scan_default_part<'a>(
     scan: &'a Scan,
     position: usize,
-    element: usize,
+    part: usize,
     output: &mut MaybeUninit<RawScalar<'a>>,
 ) -> bool {
-    let value = scan.columns().get(position).and_then(|column| column.default_elements.get(element));
+    let value = scan.columns().get(position).and_then(|column| column.nested_default.get(part));
     value.map(|value| output.write(RawScalar::new(value))).is_some()
 }
 
@@ -300,6 +303,20 @@ extern "C" fn cf_file_constant<'a>(file: &'a File, field_id: i32, output: &mut M
 extern "C" fn cf_file_stored_id(file: &File, field_id: i32) -> i32 {
     file.stored_id(field_id)
 }
+
+#[unsafe(no_mangle)]
+extern "C" fn cf_file_conversions(file: &File, field_id: i32) -> Option<Box<Conversions>> {
+    let steps = file.conversions(field_id);
+    (!steps.is_empty()).then(|| Box::new(Conversions(steps)))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn cf_conversions_apply(conversions: &Conversions, text: Text<'_>, output: Output) {
+    output.set(&conversion::apply_all(&conversions.0, &text.string()));
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn cf_conversions_free(_: Option<Box<Conversions>>) {}
 
 #[unsafe(no_mangle)]
 extern "C" fn cf_file_has_deletes(file: &File) -> bool {

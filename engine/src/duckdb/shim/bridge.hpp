@@ -71,6 +71,7 @@ struct RustWriter;
 struct RustScan;
 struct RustCursor;
 struct RustFile;
+struct RustConversions;
 struct RustCollator;
 
 extern "C" {
@@ -91,7 +92,7 @@ void cf_writer_free(RustWriter *);
 
 RustScan *cf_scan_find(Call *, Text name);
 bool cf_scan_column(const RustScan *, size_t position, Column *);
-bool cf_scan_default_element(const RustScan *, size_t position, size_t element, Scalar *);
+bool cf_scan_default_part(const RustScan *, size_t position, size_t part, Scalar *);
 idx_t cf_scan_rows(const RustScan *);
 int32_t cf_scan_field_id(const RustScan *, int32_t parent, Text name);
 bool cf_scan_aggregate(Call *, const RustScan *, const FilterNode *, size_t, Aggregate *, size_t);
@@ -105,10 +106,13 @@ Text cf_file_url(const RustFile *);
 RustReader *cf_file_reader(const RustFile *);
 bool cf_file_constant(const RustFile *, int32_t field_id, Scalar *);
 int32_t cf_file_stored_id(const RustFile *, int32_t field_id);
+RustConversions *cf_file_conversions(const RustFile *, int32_t field_id);
 bool cf_file_has_deletes(const RustFile *);
 size_t cf_file_live_rows(const RustFile *, idx_t first, size_t count, sel_t *rows);
 void cf_file_explain(Call *, const RustFile *, Text error);
 void cf_file_free(RustFile *);
+void cf_conversions_apply(const RustConversions *, Text value, string *converted);
+void cf_conversions_free(RustConversions *);
 
 const RustCollator *cf_collator_find(Text name);
 int32_t cf_collator_compare(const RustCollator *, Text left, Text right);

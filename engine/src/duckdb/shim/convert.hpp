@@ -72,17 +72,29 @@ inline LogicalType ToType(const Column &column, const vector<MultiFileColumnDefi
 	}
 }
 
+// Reads a part of the nested default of the column at `position`, and advances `part` past its descendants.
+inline Value ToNestedDefault(const RustScan *scan, size_t position, size_t &part, const LogicalType &type) {
+	Scalar scalar;
+	if (!cf_scan_default_part(scan, position, part++, &scalar) || scalar.kind == Scalar::NONE) {
+		return Value(type);
+	}
+	if (!type.IsNested()) {
+		return ToValue(scalar, type);
+	}
+	bool is_list = type.id() == LogicalTypeId::LIST;
+	vector<Value> children;
+	while (children.size() < scalar.low) {
+		auto &child = is_list ? ListType::GetChildType(type) : StructType::GetChildType(type, children.size());
+		children.push_back(ToNestedDefault(scan, position, part, child));
+	}
+	return is_list ? Value::LIST(ListType::GetChildType(type), std::move(children))
+	               : Value::STRUCT(type, std::move(children));
+}
+
 // Returns the value that the column at `position` has in the files that lack it.
 inline Value ToDefault(const RustScan *scan, size_t position, const Column &column, const LogicalType &type) {
-	if (type.id() != LogicalTypeId::LIST || column.default_value.kind == Scalar::NONE) {
-		return ToValue(column.default_value, type);
-	}
-	vector<Value> elements;
-	Scalar element;
-	while (cf_scan_default_element(scan, position, elements.size(), &element)) {
-		elements.push_back(ToValue(element, ListType::GetChildType(type)));
-	}
-	return Value::LIST(ListType::GetChildType(type), std::move(elements));
+	size_t part = 0;
+	return type.IsNested() ? ToNestedDefault(scan, position, part, type) : ToValue(column.default_value, type);
 }
 
 // Reads up to `count` sibling columns, and advances `position` past their descendants.

@@ -8,6 +8,7 @@
 #include "duckdb/planner/filter/expression_filter.hpp"
 #include "file_system.hpp"
 #include "former_fields.hpp"
+#include "text_conversions.hpp"
 
 namespace coldfront {
 
@@ -171,27 +172,33 @@ struct TableReader : MultiFileReader {
 	                                      const vector<MultiFileColumnDefinition> &columns,
 	                                      const vector<ColumnIndex> &wanted, optional_ptr<TableFilterSet> filters,
 	                                      ClientContext &context, MultiFileGlobalState &state) override {
+		std::shared_ptr<RustFile> file(ScanFileInfo::Of(data.reader->file)->file);
+		TextConversions conversions(file.get(), *data.reader, columns, wanted);
+		auto &read = conversions.Columns();
 		TableFilterSet adjusted;
 		if (filters) {
 			for (auto &[position, filter] : filters->filters) {
 				auto column = wanted[position].GetPrimaryIndex();
+				bool is_blob = !IsVirtualColumn(column) && columns[column].type.id() == LogicalTypeId::BLOB;
 				if (state.file_list.Cast<RunningList>().omitted.count(position)) {
 					// DuckDB does not read a column that has a constant, and nothing uses this one's value.
-					data.constant_map.Add(MultiFileGlobalIndex(position), Value(columns[column].type));
-				} else if (IsVirtualColumn(column) || columns[column].type.id() != LogicalTypeId::BLOB) {
+					data.constant_map.Add(MultiFileGlobalIndex(position), Value(read[column].type));
+				} else if (!is_blob && !conversions.Has(position)) {
 					adjusted.filters[position] = filter->Copy();
 				} else if (filter->filter_type != TableFilterType::OPTIONAL_FILTER) {
-					BoundReferenceExpression value(columns[column].type, 0);
-					adjusted.filters[position] = make_uniq<ExpressionFilter>(filter->ToExpression(value));
+					auto value = conversions.Apply(position, make_uniq<BoundReferenceExpression>(read[column].type, 0));
+					adjusted.filters[position] = make_uniq<ExpressionFilter>(filter->ToExpression(*value));
 				}
 			}
 		}
-		std::shared_ptr<RustFile> file(ScanFileInfo::Of(data.reader->file)->file);
-		auto converted = UseFormerFields(file.get(), *data.reader, columns, wanted);
-		auto result = MultiFileReader::InitializeReader(data, bind_data, columns, wanted, &adjusted, context, state);
+		auto cast = UseFormerFields(file.get(), *data.reader, read, wanted);
+		auto result = MultiFileReader::InitializeReader(data, bind_data, read, wanted, &adjusted, context, state);
 		if (result == ReaderInitializeType::INITIALIZED) {
-			for (auto [position, stored] : converted) {
+			for (auto [position, stored] : cast) {
 				CorrectConversion(data, position, stored);
+			}
+			for (idx_t position = 0; position < data.expressions.size(); position++) {
+				data.expressions[position] = conversions.Apply(position, std::move(data.expressions[position]));
 			}
 		}
 		return result;

@@ -133,11 +133,13 @@ impl<'a> OpenFile<'a> {
     }
 
     pub(super) async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        let bytes: u64 = ranges.iter().map(|range| range.end - range.start).sum();
-        if !(self.may_wait || (self.object.is_local() && bytes <= IMMEDIATE_BYTES_MAX)) {
+        if self.may_wait {
+            return Ok(self.object.read_ranges(ranges, &self.footer).await?);
+        }
+        if ranges.iter().map(|range| range.end - range.start).sum::<u64>() > IMMEDIATE_BYTES_MAX {
             return Err(Error::Slow);
         }
-        Ok(self.object.read_ranges(ranges, &self.footer).await?)
+        self.object.read_nearby_ranges(ranges, &self.footer).await?.ok_or(Error::Slow)
     }
 
     /// Loads blocks into the cache, unless the file is local.
@@ -150,7 +152,7 @@ impl<'a> OpenFile<'a> {
     }
 
     pub fn leaves(&self, field: &Field) -> Range<usize> {
-        let mut ids = std::iter::once(&field.iceberg.id).chain(&field.former_ids);
+        let mut ids = std::iter::once(&field.iceberg.id).chain(field.former.iter().map(|(id, _)| id));
         ids.find_map(|id| self.structure.leaves.get(id)).cloned().unwrap_or_default()
     }
 
@@ -211,6 +213,7 @@ impl<'a> OpenFile<'a> {
     /// Returns how the direct reader gets a field, unless it is left to Arrow.
     pub(super) fn direct_column(&self, group: usize, field: &Field) -> Option<(direct::Column, Conversion)> {
         let leaf = self.only_leaf(field)?;
+        self.footer.columns[leaf].0.filter(|id| field.conversions_from(*id).is_empty())?;
         let (root, chunk) = (
             self.metadata().file_metadata().schema_descr().get_column_root_idx(leaf),
             self.metadata().row_group(group).column(leaf),

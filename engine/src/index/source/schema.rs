@@ -1,5 +1,6 @@
 //! The columns that can be read without DuckDB.
 
+use coldfront_core::conversion::Conversion;
 use coldfront_core::index::Column;
 use coldfront_core::types::ColumnType;
 use coldfront_lake::metadata::defaults;
@@ -16,8 +17,8 @@ pub struct Field {
     pub iceberg: NestedFieldRef,
     /// The value in files that lack the column.
     pub default: Option<Scalar>,
-    /// The fields that have the values in files from before a change of type, newest first.
-    pub former_ids: Vec<i32>,
+    /// The fields that have the values in files from before a change of type, newest first. Each has its conversions.
+    pub former: Vec<(i32, Vec<Conversion>)>,
     /// The ID of the column's statistics, if those of all files can be compared with values of the current type.
     pub statistics_id: Option<i32>,
     /// Identifies the [signature](Self::signature) in the keys of cached values.
@@ -27,6 +28,11 @@ pub struct Field {
 impl Field {
     pub fn kind(&self) -> &Type {
         &self.iceberg.field_type
+    }
+
+    /// Returns what converts the values of a stored field, unless a cast does.
+    pub fn conversions_from(&self, stored_id: i32) -> &[Conversion] {
+        self.former.iter().find(|(id, _)| *id == stored_id).map_or(&[], |(_, steps)| steps)
     }
 
     pub fn is_float_list(&self) -> bool {
@@ -75,10 +81,11 @@ impl Schema {
         let schema = metadata.full_schema();
         let all = schema.as_struct().fields().iter().enumerate();
         let describe = |(position, field): (usize, &NestedFieldRef)| {
+            let with_steps = |id| (id, conversions::steps(metadata, field.id, id));
             let field = Field {
                 iceberg: field.clone(),
                 default: defaults::of(metadata, field).as_ref().and_then(scalar),
-                former_ids: conversions::former_ids(metadata, field.id),
+                former: conversions::former_ids(metadata, field.id).into_iter().map(with_steps).collect(),
                 statistics_id: comparable_field(metadata, position).map(|(id, _)| id),
                 key: Key::default(),
             };

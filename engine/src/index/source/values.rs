@@ -13,7 +13,7 @@ use arrow_schema::{DataType, TimeUnit};
 use coldfront_core::index::seek::{Values, push_value};
 use coldfront_core::numeric;
 use coldfront_lake::nested::{self, scalar as text};
-use coldfront_lake::parquet::adapt;
+use coldfront_lake::parquet::{adapt, converted};
 use iceberg::arrow::type_to_arrow_type;
 use iceberg::spec::{PrimitiveLiteral, PrimitiveType as P, Type};
 use uuid::Uuid;
@@ -33,11 +33,12 @@ impl<'a> Cells<'a> {
     pub fn new(batch: &RecordBatch, field: &'a Field) -> Option<Self> {
         let stored = Some(batch.schema_ref().field(0)).filter(|stored| is_unambiguous(stored.data_type()))?;
         let current = arrow_schema::Field::new("", type_to_arrow_type(field.kind()).ok()?, true);
-        // The conversion would parse text, as it does for new rows.
-        if *stored.data_type() == DataType::Utf8 && *current.data_type() != DataType::Utf8 {
-            return None;
-        }
-        let array = adapt::array(batch.column(0), stored, &current, "a data file").ok()?;
+        let array = match adapt::field_id(stored).map_or(&[][..], |id| field.conversions_from(id)) {
+            // The conversion would parse text, as it does for new rows.
+            [] if *stored.data_type() == DataType::Utf8 && *current.data_type() != DataType::Utf8 => return None,
+            [] => adapt::array(batch.column(0), stored, &current, "a data file").ok()?,
+            steps => converted::forward(batch.column(0), steps, current.data_type()).ok()?,
+        };
         let Some(width) = array.data_type().primitive_width() else { return Some(Self::Other(array, field)) };
         let data = array.to_data();
         Some(Self::Fixed {
@@ -152,8 +153,8 @@ pub fn float_list_text(list: &[u8]) -> String {
 
 /// Converts a default, a partition value or a bound, if the type can hold it.
 pub fn of_scalar(value: &Scalar, kind: &Type) -> Option<Vec<u8>> {
-    if let (Type::List(list), Scalar::Bytes(text)) = (kind, value) {
-        if *list.element_field.field_type != Type::Primitive(P::Float) {
+    if let (Type::List(_) | Type::Struct(_), Scalar::Bytes(text)) = (kind, value) {
+        if !matches!(kind, Type::List(list) if *list.element_field.field_type == Type::Primitive(P::Float)) {
             return Some(text.to_vec());
         }
         let literal = PrimitiveLiteral::String(str::from_utf8(text).ok()?.to_owned());

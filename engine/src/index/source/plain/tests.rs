@@ -137,13 +137,7 @@ impl Sample {
         Self {
             file: file.into(),
             metadata,
-            field: Field {
-                iceberg,
-                default: None,
-                former_ids: Vec::new(),
-                statistics_id: None,
-                key: Default::default(),
-            },
+            field: Field { iceberg, default: None, former: Vec::new(), statistics_id: None, key: Default::default() },
             rows,
         }
     }
