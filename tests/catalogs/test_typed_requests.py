@@ -1,4 +1,4 @@
-"""With a REST catalog, everything but raw SQL works without DuckDB's `iceberg` and `avro` extensions."""
+"""With a REST catalog, everything but raw SQL works without DuckDB's loadable extensions."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import sys
 
 import lake
 import pytest
-import without_iceberg
+import without_extensions
 from probe import create, fails
 from stack import REPO
 
 pytestmark = pytest.mark.coldfront
-STACK_SETTINGS = without_iceberg.settings()
+STACK_SETTINGS = without_extensions.settings()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Runs the twin scripts on real tables in the embedded lake, without DuckDB's Iceberg extension.
+"""Runs the twin scripts on real tables in the embedded lake, without DuckDB's loadable extensions.
 
 `make twin` covers the other modes, on a REST catalog.
 """
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import without_iceberg
+import without_extensions
 from bare import Bare
 from conftest import SCRATCH
 from stack import PG_HOME, REPO
@@ -26,7 +26,7 @@ PARTS = 6
 
 @pytest.fixture(scope="module")
 def bare() -> Iterator[Bare]:
-    with Bare(SCRATCH / f"twin-{os.getpid()}", fsync="off", **without_iceberg.settings()) as made:
+    with Bare(SCRATCH / f"twin-{os.getpid()}", fsync="off", **without_extensions.settings()) as made:
         yield made
 
 

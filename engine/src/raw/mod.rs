@@ -20,7 +20,7 @@ use coldfront_core::frame::Failure;
 use crate::duckdb::{Error, Kind};
 use crate::instance::Instance;
 use crate::request::Request;
-use crate::storage::LakeFileSystem;
+use crate::storage::{LakeFileSystem, RAW_EXTENSIONS};
 use attach::Endpoint;
 use files::RawWrites;
 use gateway::{Gateway, Registration};
@@ -81,7 +81,9 @@ impl RawSql {
         let mut is_loaded = self.is_loaded.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_loaded {
             let mut connection = self.instance.database.connect()?;
-            connection.execute("LOAD avro; LOAD iceberg")?;
+            for name in RAW_EXTENSIONS {
+                connection.execute(&format!("LOAD {name}"))?;
+            }
             if self.instance.lake.is_embedded() {
                 connection.execute(&attach::confine(&self.instance.stores))?;
             }

@@ -24,6 +24,9 @@ use crate::error;
 /// A read of an uncached object fetches at least this much, because some of DuckDB's readers take a few bytes at a time.
 const BUFFER_BYTES: u64 = 256 << 10;
 
+/// The extensions that the first raw statement loads, in this order. That for Iceberg needs the others.
+pub const RAW_EXTENSIONS: [&str; 3] = ["httpfs", "avro", "iceberg"];
+
 /// Is told of each file before DuckDB creates it.
 pub trait WriteObserver: Send + Sync {
     /// May return an upload that receives the file's bytes instead of the store. DuckDB writes local files other than
@@ -37,7 +40,7 @@ pub struct LakeFileSystem {
     /// DuckDB manages its temporary files without this file system.
     pub spill_dir: PathBuf,
     pub extension_dir: PathBuf,
-    /// Until this is set, DuckDB can reach only the files of scans, its spill files and the extensions for Iceberg.
+    /// Until this is set, DuckDB can reach only the files of scans, its spill files and the [`RAW_EXTENSIONS`].
     pub is_open: AtomicBool,
 }
 
@@ -45,7 +48,7 @@ impl FileSystem for LakeFileSystem {
     fn route(&self, url: &str) -> Route {
         if !self.is_open.load(Ordering::Acquire) {
             let path = Path::new(url);
-            let is_extension = path.file_prefix().is_some_and(|name| name == "iceberg" || name == "avro");
+            let is_extension = path.file_prefix().is_some_and(|name| RAW_EXTENSIONS.iter().any(|it| name == *it));
             let rest = path.strip_prefix(if is_extension { &self.extension_dir } else { &self.spill_dir });
             let is_own = rest.is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir));
             return if is_own { Route::DuckDb } else { Route::Rust };

@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 use crate::cache::{Cache, Key};
 use crate::duckdb::file_system::Caller;
 use crate::error;
-pub use file_system::{LakeFileSystem, WriteObserver};
+pub use file_system::{LakeFileSystem, RAW_EXTENSIONS, WriteObserver};
 pub use footer::{Chunk, Footer, RowGroup};
 pub use local::{is_local, is_on_disk, path as local_path};
 pub use object::{Object, REQUEST_BLOCKS, blocks_of};
