@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::Context;
 use clap::Parser;
@@ -146,6 +147,9 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
     coldfront_engine::findings::open(state.findings_file());
     let (wake, woken) = std::sync::mpsc::channel();
+    if let Some(configured) = &settings.cache_dir {
+        discard_default_cache(configured, state).context("could not delete the cache in its former directory")?;
+    }
     let cache = Cache::new(&CacheSettings {
         memory_mb: limits.cache_memory_mb(),
         directory: settings.cache_dir.clone().unwrap_or_else(|| state.cache_dir()),
@@ -156,6 +160,18 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let instances = Instances::new(limits, settings.machine, gateway, settings.head_age, journals, cache, wake.clone());
     let engine = Engine::start(instances, spill, indexes, (wake, woken))?;
     Ok(Server::bind(engine, &settings.socket)?)
+}
+
+/// Deletes the blocks and indexes from before a cache directory was configured, because no erasure would reach them.
+fn discard_default_cache(configured: &Path, state: &StateDir) -> io::Result<()> {
+    let is_unused = |default: &Path| {
+        let (Ok(default), configured) = (default.canonicalize(), configured.canonicalize()) else { return false };
+        !configured.is_ok_and(|configured| configured.starts_with(default))
+    };
+    if is_unused(&state.cache_dir()) {
+        coldfront_engine::cache::discard(&state.cache_dir())?;
+    }
+    if is_unused(&state.index_dir()) { fs::remove_dir_all(state.index_dir()) } else { Ok(()) }
 }
 
 /// Raises the soft limit to the hard limit. This process holds the sockets and files of all sessions, so the usual 1024

@@ -15,13 +15,12 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use metrics::{counter, gauge};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Key;
 use super::segments::{self, Segments};
 use crate::free_space::Space;
-use crate::metrics as names;
+use crate::{metrics as names, runtime};
 
 /// Segments are the unit of eviction. Each one stays open.
 const SEGMENT_MIN_BYTES: u64 = 4 << 20;
@@ -57,7 +56,8 @@ impl Disk {
         let kept_directory = directory.clone();
         let opened = async move {
             let path = directory.clone();
-            let opened = spawn_blocking(move || open(&path, capacity)).await;
+            // The first caller may be a quick lookup, whose thread does not belong to the runtime.
+            let opened = runtime::handle().spawn_blocking(move || open(&path, capacity)).await;
             opened.unwrap_or_else(|panic| Err(panic.into())).unwrap_or_else(|error| {
                 tracing::warn!(directory = %directory.display(), "could not open the disk cache, so only memory is used: {error:#}");
                 counter!(names::CACHE_ERRORS).increment(1);
@@ -71,6 +71,10 @@ impl Disk {
     /// Returns how many bytes of the newest entries the cache is sure to have.
     pub async fn usable_bytes(&self) -> u64 {
         self.opened.clone().await.map_or(0, |opened| opened.usable_bytes)
+    }
+
+    pub async fn has(&self, key: Key) -> bool {
+        self.opened.clone().await.is_some_and(|opened| opened.segments.has(key))
     }
 
     pub async fn get(&self, key: Key) -> Option<Bytes> {
@@ -145,12 +149,14 @@ impl Disk {
     }
 }
 
+/// Deletes the cache in a directory that is no longer used for one. No erasure would reach the rows in it.
+pub fn discard(directory: &Path) -> io::Result<()> {
+    if directory.exists() { segments::erase(directory) } else { Ok(()) }
+}
+
 fn open(directory: &Path, wanted: u64) -> anyhow::Result<Option<Opened>> {
     if wanted == 0 {
-        if directory.exists() {
-            segments::erase(directory)?;
-        }
-        return Ok(None);
+        return Ok(discard(directory).map(|()| None)?);
     }
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let segment = (wanted / SEGMENTS_MAX).max(SEGMENT_MIN_BYTES);

@@ -20,7 +20,7 @@ use metrics::gauge;
 use ring::digest;
 
 use crate::metrics as names;
-pub use disk::Disk;
+pub use disk::{Disk, discard};
 
 /// The approximate memory that an entry needs in addition to its value.
 const ENTRY_BYTES: usize = 256;

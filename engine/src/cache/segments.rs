@@ -111,6 +111,10 @@ impl Segments {
         Ok(opened)
     }
 
+    pub fn has(&self, key: Key) -> bool {
+        self.place(key).is_some()
+    }
+
     /// Returns an entry after verifying it.
     pub fn get(&self, key: Key) -> io::Result<Option<Bytes>> {
         let Some((file, record)) = self.place(key) else { return Ok(None) };
@@ -145,7 +149,7 @@ impl Segments {
 
     /// Removes an entry, so that it does not return after a restart either. Its bytes stay until their segment is evicted.
     pub fn remove(&self, key: Key) -> io::Result<()> {
-        if self.place(key).is_none() {
+        if !self.has(key) {
             return Ok(());
         }
         let mut written = self.lock();

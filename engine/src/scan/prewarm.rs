@@ -47,9 +47,11 @@ impl Scan {
     async fn load_parts(&self, parts: Vec<(Arc<DataFile>, u64)>) -> Result<()> {
         let load = |(file, start): (Arc<DataFile>, u64)| async move {
             let object = self.io.object(file.url.clone());
+            let range = start..file.size.min(start + REQUEST_BYTES);
+            object.keep_on_disk(storage::blocks_of(&range)).await;
             let footer = object.footer(file.size).await?;
             self.deleted_rows(&file).await?;
-            object.read(start..file.size.min(start + REQUEST_BYTES), footer.checksums.as_ref(), |_| {}).await
+            object.read(range, footer.checksums.as_ref(), |_| {}).await
         };
         stream::iter(parts).map(Ok::<_, LakeError>).try_for_each_concurrent(REQUESTS_MAX, load).await?;
         self.io.objects.cache.disk.flush().await;

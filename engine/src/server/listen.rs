@@ -3,6 +3,7 @@
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -177,7 +178,13 @@ impl Sessions {
 fn serve(session: &Arc<Session>) {
     gauge!(names::SESSIONS).increment(1);
     worker::spawn(session.clone(), 0, false);
-    match reader::run(session) {
+    // After a panic, the backend would wait for the answer to a quick lookup without end.
+    let read = catch_unwind(AssertUnwindSafe(|| reader::run(session))).unwrap_or_else(|_| {
+        tracing::error!(session = session.number, "a request failed unexpectedly, so its session is closed");
+        session.disconnect();
+        Ok(())
+    });
+    match read {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             tracing::warn!(session = session.number, %error, "protocol violation");
             reader::refuse(session, &error);

@@ -19,9 +19,10 @@ use crate::duckdb::table_scan::Scalar;
 
 /// The first read takes this much of the end of a file, which usually includes the whole footer.
 const TAIL_BYTES: u64 = 64 << 10;
-/// A lookup first asks a store for this fraction of a file, and at least for the second size. A footer grows with its file.
-const SHORT_TAIL_DIVISOR: u64 = 4096;
-const SHORT_TAIL_MIN_BYTES: u64 = 16 << 10;
+/// A lookup first asks a store for this fraction of a file, and at least for the second size. A footer grows with the
+/// number of column chunks, and one that does not fit costs another round trip.
+const SHORT_TAIL_DIVISOR: u64 = 1024;
+const SHORT_TAIL_MIN_BYTES: u64 = 32 << 10;
 /// A file ends with the length of its footer and a magic number.
 const TRAILER_BYTES: usize = 8;
 

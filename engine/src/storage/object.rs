@@ -88,20 +88,29 @@ impl Object {
         checksums: Option<&Checksums>,
         mut output: impl FnMut(Bytes),
     ) -> Result<()> {
-        for (index, block) in blocks_of(&range).zip(self.blocks(blocks_of(&range)).await?) {
+        for (index, mut block) in blocks_of(&range).zip(self.blocks(blocks_of(&range)).await?) {
+            // Blocks are cached before they are verified, so the file may have been repaired since.
+            if !self.is_local() && checksums.is_some_and(|sums| self.verify(sums, index, &block).is_err()) {
+                self.cache().remove(self.key.block(index));
+                let bytes = self.request(Some(index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES)).await?;
+                block = self.add_blocks(index..index + 1, &bytes).await.remove(0);
+            }
             let start = index * BLOCK_BYTES;
             let part = range.start.saturating_sub(start) as usize..(range.end - start).min(BLOCK_BYTES) as usize;
-            let verified = match checksums.filter(|_| !block.is_verified.load(Relaxed)) {
-                Some(sums) => {
-                    let verified = sums.verify(&self.url, index, &block.bytes).map_err(|damage| self.noted(damage));
-                    verified.map(|()| block.is_verified.store(true, Relaxed))
-                }
-                None => Ok(()),
-            };
+            let verified = checksums.map_or(Ok(()), |sums| self.verify(sums, index, &block));
+            let verified = verified.map_err(|damage| self.noted(damage));
             let bytes = verified.and_then(|()| {
                 block.bytes.get(part).map(|part| block.bytes.slice_ref(part)).ok_or_else(|| self.truncated())
             });
             output(bytes.inspect_err(|_| self.cache().remove(self.key.block(index)))?);
+        }
+        Ok(())
+    }
+
+    fn verify(&self, checksums: &Checksums, index: u64, block: &Block) -> std::result::Result<(), Damage> {
+        if !block.is_verified.load(Relaxed) {
+            checksums.verify(&self.url, index, &block.bytes)?;
+            block.is_verified.store(true, Relaxed);
         }
         Ok(())
     }
@@ -144,6 +153,18 @@ impl Object {
         let (missing, _locks): (Vec<_>, Vec<_>) =
             indexes.filter(|index| self.in_memory(*index).is_none()).filter_map(lock).unzip();
         self.load(&missing).await.map(drop)
+    }
+
+    /// Gives the disk tier those blocks of a remote file that only memory has, such as from before it was offloaded.
+    pub async fn keep_on_disk(&self, indexes: Range<u64>) {
+        for index in indexes.filter(|_| !self.is_local()) {
+            let (key, disk) = (self.key.block(index), &self.cache().disk);
+            if let Some(block) = self.cache().block(key)
+                && !disk.has(key).await
+            {
+                disk.add(key, block.bytes.clone()).await;
+            }
+        }
     }
 
     pub fn is_in_memory(&self, mut indexes: Range<u64>) -> bool {
