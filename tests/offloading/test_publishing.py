@@ -89,7 +89,8 @@ def test_maintenance_renews_the_snapshot_and_a_copy_leaves_it_alone(keyed_site, 
         create_files(db, "facts")
         offload(db, bucket, more="publish => '1 second'")
         location = location_of(db, "facts")
-        with started(clone(keyed_site.pg, "staging")) as staging:
+        db.execute(f"CREATE ROLE analyst LOGIN PASSWORD '{PASSWORD}'; GRANT SELECT ON facts TO analyst")
+        with started(copy := clone(keyed_site.pg, "staging")) as staging:
             staging.execute("UPDATE facts SET v = 'masked'")
             staging.execute("SELECT coldfront.drain('facts')")
             add_file(db, "facts", 10_000)
@@ -97,6 +98,8 @@ def test_maintenance_renews_the_snapshot_and_a_copy_leaves_it_alone(keyed_site, 
             ((_, problem, remedy),) = wait_until("the copy to notice", lambda: findings(staging, "buckets"), 90)
             assert "another server publishes it" in problem
             assert read_with_duckdb(bucket_store, location) == twin_rows(db, "facts")
+            with running(copy) as endpoint, pytest.raises(RESTError, match="another server publishes it"):
+                endpoint.pyiceberg(**s3_properties(bucket_store)).load_table("public.facts")
             staging.execute(remedy)
             assert findings(staging, "buckets") == []
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 
 import pytest
 import recovery
@@ -17,6 +18,7 @@ from stored import change, differences
 from warehouse import findings, maintain, started
 
 pytestmark = pytest.mark.coldfront
+BLOCK_BYTES = 256 << 10
 
 
 def offload_and_restore(site, bucket):
@@ -105,10 +107,12 @@ def test_an_object_that_cannot_be_read_is_reported_with_its_cause(bucket_store, 
         def respond(request):
             if not request.path.endswith(".parquet"):
                 return None
-            # S3 answers HEAD for an archived object, and gives no body with any error of that method.
-            if request.method == "HEAD" and code == "InvalidObjectState":
+            # S3 answers HEAD for an archived object, and for one whose key is disabled.
+            if request.method == "HEAD":
                 _, headers, _ = bucket_store.forward(request)
-                return 200, {**headers, "X-Amz-Storage-Class": "DEEP_ARCHIVE"}, b""
+                is_archived = code == "InvalidObjectState"
+                marker = {"X-Amz-Storage-Class": "DEEP_ARCHIVE"} if is_archived else {"X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id": "former"}
+                return 200, {**headers, **marker}, b""
             return store_error(status, code)
 
         with bucket_store.failing(respond), site.connect() as db:
@@ -142,7 +146,7 @@ def test_a_warehouse_in_a_bucket_warns_that_backups_outlive_the_window(bucket_st
             db.execute("ALTER SYSTEM SET coldfront.recovery_window = 0")
             db.execute("SELECT pg_reload_conf()")
             wait_until("the setting", lambda: "recovery_window" not in str(findings(db, "protection")))
-            backup = recovery.base_backup(site)
+            backup, standby = recovery.base_backup(site), recovery.base_backup(site, "-R")
             change(db, "events", "DELETE FROM {} WHERE id % 2 = 0")
             db.execute("SELECT coldfront.drain('events')")
             maintain(site.pg, db, "public.events")
@@ -151,6 +155,21 @@ def test_a_warehouse_in_a_bucket_warns_that_backups_outlive_the_window(bucket_st
             found = restored.execute("SELECT problem, remedy FROM coldfront.check('1 min') WHERE severity = 'error'").fetchall()
             assert found
             assert all("Replay more WAL" in problem and "drop" not in remedy.lower() for problem, remedy in found), found
+        site.pg.stop()
+        with started(standby) as promoted:
+            promoted.execute("SELECT pg_promote()")
+            found = promoted.execute("SELECT problem FROM coldfront.check('1 min') WHERE problem ~ 'lost'").fetchall()
+            assert found and all("replay more wal" in problem.lower() for (problem,) in found), found
+
+
+def test_a_bucket_as_the_warehouse_of_existing_tables_is_explained(keyed_site, bucket_store):
+    with keyed_site.connect() as db:
+        create_files(db, "facts")
+        db.execute(f"ALTER DATABASE {keyed_site.pg.dbname} SET coldfront.warehouse = '{bucket_store.new_bucket()}'")
+    with keyed_site.connect() as db:
+        assert "coldfront.offload()" in describe(fails(db, "SELECT sum(length(v)) FROM facts", "58030"))
+        found = db.execute("SELECT problem, remedy FROM coldfront.check('1 min') WHERE severity = 'error'").fetchall()
+        assert found and all("coldfront.offload()" in problem and remedy for problem, remedy in found), found
 
 
 def test_one_row_by_its_key_takes_three_round_trips_with_an_empty_cache(keyed_site, bucket_store):
@@ -166,3 +185,68 @@ def test_one_row_by_its_key_takes_three_round_trips_with_an_empty_cache(keyed_si
         query = "SELECT * FROM {} WHERE id = 123456"
         assert db.execute(query.format("events")).fetchall() == db.execute(query.format("events_was")).fetchall()
         assert 1 <= rounds(bucket_store.times) <= 3, [(request.method, request.headers["Range"]) for request in bucket_store.seen[-len(bucket_store.times) :]]
+
+
+def test_lookups_go_on_across_offloading_and_then_read_single_pages_from_the_disk_cache(keyed_site, bucket_store):
+    def look_up(db, keys):
+        for key in keys:
+            ours, heap = (db.execute(f"SELECT * FROM {table} WHERE id = %s", [key], prepare=True).fetchall() for table in ("events", "events_was"))
+            assert ours == heap
+
+    with keyed_site.connect() as db:
+        create_events(db, "events", rows=60_000)
+        db.execute("SELECT coldfront.prewarm('events_pkey')")
+    empty_caches(keyed_site.pg)
+    with keyed_site.connect() as db, keyed_site.connect() as administrator:
+        offload(administrator, bucket := bucket_store.new_bucket(), "events", "older_than => '10 years'")
+        # The engine now knows the footers, so a quick lookup is the first to need the disk cache.
+        look_up(db, [key for key in range(1, 55_000, 5000) for _ in range(2)])
+        offload(administrator, bucket, "events")
+        assert large_files(keyed_site.pg) == []
+        # The engine keeps a local file open for a second.
+        time.sleep(1.1)
+        look_up(db, range(1500, 55_000, 5000))
+        db.execute("SELECT coldfront.prewarm('events')")
+    keyed_site.pg.stop()
+    keyed_site.pg.start()
+    with keyed_site.connect() as db:
+        bucket_store.seen.clear()
+        look_up(db, range(3000, 55_000, 5000))
+        assert [request.path for request in bucket_store.seen if "/files/" in request.path] == []
+
+
+def test_damaged_blocks_in_the_cache_do_not_outlast_a_repair(keyed_site, bucket_store):
+    def damage(request):
+        """Clears the whole blocks of the requests for the beginning of a file."""
+        if request.method != "GET" or not request.path.endswith(".parquet"):
+            return None
+        status, headers, body = bucket_store.forward(request)
+        blocks = len(body) // BLOCK_BYTES
+        return status, headers, bytes(blocks * BLOCK_BYTES) + body[blocks * BLOCK_BYTES :] if request.headers["Range"].startswith("bytes=0-") else body
+
+    with keyed_site.connect() as db:
+        create_events(db, "events", rows=100_000, days=40, tier=False)
+        db.execute("UPDATE events_was SET ts = '2020-01-01'; UPDATE events SET ts = '2020-01-01'")
+        db.execute("CALL coldfront.tier_table('events', 'ts', '30 days')")
+        db.execute("CALL coldfront.archive_now('events')")
+        offload(db, bucket_store.new_bucket())
+    empty_caches(keyed_site.pg)
+    with keyed_site.connect() as db:
+        with bucket_store.failing(damage):
+            fails(db, "SELECT sum(length(v)) FROM events", "XX001")
+        assert db.execute("SELECT sum(length(v)) FROM events").fetchone() == (32 * 100_000,)
+
+
+def test_a_new_cache_directory_leaves_no_rows_in_the_former_one(keyed_site, bucket_store):
+    former = keyed_site.pg.data / "coldfront/pgsql_tmp"
+    with keyed_site.connect() as db:
+        create_events(db, "events")
+        offload(db, bucket_store.new_bucket())
+        db.execute("SELECT coldfront.prewarm('events'), coldfront.prewarm('events_pkey')")
+        assert list(former.glob("cache/*")) and list(former.glob("index/*"))
+        db.execute(f"ALTER SYSTEM SET coldfront.engine_cache_dir = '{keyed_site.pg.data / 'pgsql_tmp_elsewhere'}'")
+    keyed_site.pg.stop()
+    keyed_site.pg.start()
+    with keyed_site.connect() as db:
+        assert differences(db, "events") == []
+    assert list(former.glob("cache/*")) == list(former.glob("index/*")) == []

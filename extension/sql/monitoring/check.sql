@@ -14,7 +14,6 @@ CREATE OR REPLACE FUNCTION coldfront._run_checks(p_wait interval, p_search_time 
 DECLARE
     v_part text;
     v_hint text;
-    v_rows bigint;
     -- NULL if the lake is unavailable, in which case its tables are not checked.
     v_wait interval;
 BEGIN
@@ -35,16 +34,18 @@ BEGIN
                                   'roles', 'privileges', 'publications', 'replication', 'mesh', 'durability',
                                   'topology', 'engine', 'space', 'clock'] LOOP
         BEGIN
-            RETURN QUERY
+            FOR severity, part, problem, remedy IN
                 EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',
                                v_part, '_check_' || v_part,
                                CASE WHEN v_part = 'files' AND v_wait IS NOT NULL THEN quote_literal(p_search_time)
                                     WHEN v_part IN ('lake', 'buckets', 'copies', 'tables', 'files', 'indexes', 'engine')
-                                    THEN quote_nullable(v_wait) END);
-            GET DIAGNOSTICS v_rows = ROW_COUNT;
-            IF v_part = 'lake' AND v_rows > 0 THEN
-                v_wait := NULL;
-            END IF;
+                                    THEN quote_nullable(v_wait) END)
+            LOOP
+                RETURN NEXT;
+                IF (part, severity) = ('lake', 'error') THEN
+                    v_wait := NULL;
+                END IF;
+            END LOOP;
         EXCEPTION WHEN lock_not_available THEN
             -- A long migration is no fault, and an error would raise an alert.
             RETURN QUERY SELECT 'warning', v_part, 'could not run this check, because a table is locked',

@@ -177,6 +177,12 @@ BEGIN
                               'up to a time within that window, or restore the warehouse to this time. Otherwise %s',
                               justify_hours(coldfront._recovery_window()), problem);
             remedy := '<recover to a later time>';
+        -- A backup that was started as a standby cannot be told from a standby that has been promoted.
+        ELSIF coldfront._lake_is_shared() AND NOT pg_is_in_recovery()
+              AND pg_walfile_name(pg_current_wal_lsn()) NOT LIKE '00000001%' THEN
+            problem := format('if this server was promoted from a backup or a delayed standby, drop nothing: its '
+                              'original kept the files of earlier states only for coldfront.recovery_window, so '
+                              'restore it again and replay more WAL. Otherwise %s', problem);
         END IF;
     END IF;
     RETURN NEXT;

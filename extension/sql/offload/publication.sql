@@ -117,6 +117,11 @@ BEGIN
         RAISE EXCEPTION 'coldfront: other engines cannot read %, because it is offloaded and has not been published',
             coldfront._view_of(p_entry)
             USING ERRCODE = '55000', HINT = 'An administrator can pass "publish" to coldfront.offload().';
+    ELSIF v_table.is_displaced THEN
+        -- The inherited snapshot has the original's rows, which a staging copy may have masked or deleted.
+        RAISE EXCEPTION 'coldfront: other engines cannot read % here, because another server publishes it',
+            coldfront._view_of(p_entry)
+            USING ERRCODE = '55000', HINT = 'An administrator can offload and publish it in another bucket.';
     END IF;
     RETURN jsonb_build_object('metadata-location', v_table.publication -> 'metadata_url', 'config', '{}'::jsonb,
                               'metadata', v_table.metadata);

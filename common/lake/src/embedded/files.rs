@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use coldfront_core::checksum::seal;
 use coldfront_core::frame::Lake;
+use coldfront_core::warehouse::{INFIX, local_path};
 use flate2::read::MultiGzDecoder;
 
 use crate::embedded::contents::damaged;
@@ -160,7 +161,11 @@ impl Files {
 
 pub(crate) fn outside(location: &str, root: &str) -> Error {
     // A restored backup must not be sent to the files of its original.
-    let advice = match location.contains(coldfront_core::warehouse::INFIX) {
+    let advice = match location.contains(INFIX) {
+        true if local_path(location).is_some() && local_path(root).is_none() => {
+            "reset coldfront.warehouse, and then move the files to a bucket with coldfront.offload(); or copy them \
+             and call coldfront.relocate_warehouse()"
+        }
         true => {
             "the table has not been relocated to this warehouse; retry in a new session on the primary, or see coldfront.check()"
         }

@@ -194,11 +194,25 @@ impl Bucket {
 
     /// Finds out why a HEAD request was rejected. Its response has no body, so the request is repeated as a GET.
     async fn explain_head(&self, mut request: HttpRequest, credential: &Credential) -> Option<String> {
-        *request.method_mut() = Method::GET;
-        request.headers_mut().insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+        ask_for_first_byte(&mut request);
         self.authorize(&mut request, credential);
         let failed = self.send(request).await.ok()?.err()?;
         failed.status().is_client_error().then(|| failed.into_body())
+    }
+
+    /// Replaces the response to HEAD with the error of a GET, if the object's encryption key does not work.
+    async fn try_key(&self, mut request: HttpRequest, head: HttpResponse) -> Result<HttpResponse, HttpError> {
+        let Some(key) = integrity::untried_key(head.headers()) else { return Ok(head) };
+        ask_for_first_byte(&mut request);
+        self.authorize_afresh(&mut request).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        let response = self.call(request).await?;
+        // An empty object has no first byte.
+        match response.status() {
+            StatusCode::RANGE_NOT_SATISFIABLE => {}
+            status if status.is_success() => integrity::note_working_key(key),
+            _ => return Ok(response),
+        }
+        Ok(head)
     }
 
     async fn send_with_keys(&self, request: &mut HttpRequest, source: &dyn Source) -> Result<Attempt, HttpError> {
@@ -244,6 +258,11 @@ impl Bucket {
     }
 }
 
+fn ask_for_first_byte(request: &mut HttpRequest) {
+    *request.method_mut() = Method::GET;
+    request.headers_mut().insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+}
+
 /// Whether other credentials may help. Some stores report an expired token as a plain denial.
 fn is_denial(request: &HttpRequest, failed: &http::Response<String>) -> bool {
     let status = failed.status().as_u16();
@@ -272,6 +291,7 @@ impl HttpService for Bucket {
             };
             self.note_response(&request, &attempt)?;
             let failed = match attempt {
+                Ok(response) if request.method() == Method::HEAD => return self.try_key(request, response).await,
                 Ok(response) => return Ok(response),
                 Err(failed) => failed,
             };
