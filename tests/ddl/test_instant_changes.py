@@ -170,18 +170,50 @@ def test_a_stable_function_that_has_waited_for_the_lock_answers(t):
         call.works()
 
 
-@pytest.mark.parametrize("change", ["ALTER id TYPE bigint", "ADD big text DEFAULT repeat('x', 5000)"])
+@pytest.mark.parametrize(("t", "change"), [("default", "ALTER id TYPE bigint"), ("rest", "ADD filled text DEFAULT 'x'")], indirect=["t"])
 def test_an_older_snapshot_cannot_read_rewritten_rows(t, change):
+    t.db.execute("RESET coldfront.defer_defaults")
     with second_session(t) as old:
         old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
         t.run(f"ALTER TABLE @ {change}")
         fails(old, f"TABLE {t.name}", "40001")
 
 
-def test_the_rewrite_for_a_default_that_fits_a_heap_only_when_compressed_is_announced(t):
-    assert not announced(t, "ALTER TABLE @ ADD b text DEFAULT repeat('x', 8000)")
-    ((column, detail),) = announced(t, "ALTER TABLE @ ADD c text DEFAULT repeat('x', 9000), ADD d int")
-    assert column == "c" and "larger than 8 KiB" in detail
+@pytest.mark.parametrize(
+    ("first", "change"),
+    [
+        ("SELECT", "ADD c text DEFAULT repeat('x', 200000)"),
+        ("SELECT", "ALTER ts TYPE timestamptz(6) USING ts::timestamptz"),
+        ("SELECT", "ALTER n TYPE numeric USING @.n::numeric(12,2)"),
+        ("CREATE EXTENSION IF NOT EXISTS citext; CREATE UNIQUE INDEX ON @ (code)", "ALTER code TYPE citext"),
+        ("ALTER TABLE @ ADD a numeric(8,1)[][], ADD b char(2)[][]; UPDATE @ SET a = '{{1},{NaN}}', b = '{{a}}'", "ALTER a TYPE numeric[], ALTER b TYPE bpchar[]"),
+    ],
+)
+def test_rare_changes_are_instant_too(t, first, change):
+    t.run(first)
+    t.compact()
+    assert not announced(t, f"ALTER TABLE @ {change}")
+    for _ in "before", "after":
+        t.agree("SELECT md5(r::text) FROM @ AS r ORDER BY id", "SELECT id FROM @ WHERE code = '7' OR n > 28 ORDER BY id")
+        t.compact()
+
+
+def test_a_cast_that_changes_values_still_applies_to_cold_rows(t):
+    t.run("UPDATE @ SET n = n + 0.25, code = 'A' || id; CREATE EXTENSION IF NOT EXISTS citext; CREATE UNIQUE INDEX ON @ (code)")
+    t.run("ALTER TABLE @ ALTER n TYPE numeric USING n::numeric(12,1)")
+    t.run("INSERT INTO @ (id, code) VALUES (31, 'a1')")
+    for name in t.name, f"{t.name}_heap":
+        fails(t.db, f"ALTER TABLE {name} ALTER code TYPE citext", "23505")
+    t.run("DELETE FROM @ WHERE id = 31")
+    t.run("ALTER TABLE @ ALTER code TYPE citext")
+    t.agree("SELECT r::text FROM @ AS r ORDER BY id", "SELECT id FROM @ WHERE code = 'a7'")
+    fails(t.db, f"INSERT INTO {t.name} (id, code) VALUES (32, 'a2')", "23505")
+
+
+def test_the_rewrite_of_a_numeric_that_was_stored_as_text_is_announced(t):
+    t.run("ALTER TABLE @ ADD c numeric(2,4); UPDATE @ SET c = 0.0012")
+    ((column, detail),) = announced(t, "ALTER TABLE @ ALTER c TYPE numeric(6,4)")
+    assert column == "c" and "differently" in detail
 
 
 def test_the_rewrite_of_a_numeric_partition_column_is_announced(t):

@@ -226,10 +226,13 @@ def test_an_interrupted_rewrite_of_a_large_table_fails(t: Twins) -> None:
         lake_agrees(t, "id, n, v", -1)
 
 
-@pytest.mark.parametrize("change", ["ALTER id TYPE numeric", "ADD r float8 DEFAULT random()", "ADD large text DEFAULT repeat('x', 5000)"])
+@pytest.mark.parametrize("change", ["ALTER id TYPE numeric", "ADD r float8 DEFAULT random()", "ADD filled text DEFAULT 'x'"])
 def test_the_indexes_are_ready_when_the_lock_ends(t: Twins, change: str) -> None:
     create(t, "wal")
     t.db.execute("ALTER TABLE t ADD PRIMARY KEY (id); CREATE INDEX ON t (v)")
     with t.db.transaction():
+        # With another reader, a small table gets a default in its files at once.
+        t.db.execute(test_deferred_defaults.OTHER_READER)
         t.db.execute(f"ALTER TABLE t {change}")
         assert t.db.execute("SELECT state FROM coldfront.index_status WHERE schema_name = current_schema").fetchall() == [("ready",)] * 2
+        t.db.execute(test_deferred_defaults.NO_OTHER_READER)

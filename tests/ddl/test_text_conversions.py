@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from decimal import Decimal
 
+import pyarrow as pa
 import pytest
 import test_converted_columns
 from exchange import SCHEMA
@@ -172,3 +173,17 @@ def test_a_composite_default_that_the_lake_cannot_store_is_refused(t):
     t.db.execute(f"CREATE TYPE {t.name}_span AS (day date)")
     fails(t.db, f"ALTER TABLE {t.name} ADD c {t.name}_span DEFAULT '(infinity)'", "22008")
     t.agree("TABLE @")
+
+
+@pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
+def test_a_renamed_label_does_not_return_through_a_recorded_default(t):
+    mood, pair = f"{t.name}_mood", f"{t.name}_pair"
+    t.db.execute(f"CREATE TYPE {mood} AS ENUM ('a', 'b'); CREATE TYPE {pair} AS (x {mood}, y int)")
+    t.run(f"ALTER TABLE @ ADD c {pair} DEFAULT '(a,1)', ADD e {mood} DEFAULT 'a', ADD f {mood} DEFAULT 'b', ADD n int DEFAULT 5")
+    stale = t.load()
+    for old, new in "az", "ba":
+        t.db.execute(f"ALTER TYPE {mood} RENAME VALUE '{old}' TO '{new}'")
+        t.agree("SELECT r::text FROM @ AS r ORDER BY id")
+    assert list(t.types()) == ["id", "c", "e", "f", "n"]
+    t.load().append(pa.Table.from_pylist([{"id": 2}], stale.schema().as_arrow()))
+    assert t.db.execute(f"SELECT c::text, e::text, f::text FROM {t.name} ORDER BY id").fetchall() == [("(z,1)", "z", "a"), (None, None, None)]

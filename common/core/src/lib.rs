@@ -16,6 +16,7 @@ pub mod core_files;
 pub mod cpu_yield;
 pub mod credential_mask;
 pub mod credential_text;
+pub mod default_property;
 pub mod engine_socket;
 pub mod epoch;
 pub mod files;

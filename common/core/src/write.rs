@@ -47,6 +47,7 @@ pub enum Action {
     /// Removes the vector index of the named column, and its cluster column, if they exist.
     DropVectorIndex(String),
     SetProperties(HashMap<String, String>),
+    RemoveProperties(Vec<String>),
     /// Applies these changes in order, and adds one schema for all of them. It must be the only action.
     AlterSchema(Vec<ColumnChange>),
     /// Sets the partition spec of new files to these terms, such as `month(ts)`.

@@ -7,7 +7,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::{Schema as ArrowSchema, SchemaRef};
 use coldfront_lake::deletes::equality::Equality;
 use coldfront_lake::deletes::positions::{self, Positions};
-use coldfront_lake::metadata::{conversions, writable};
+use coldfront_lake::metadata::{conversions, defaults, writable};
 use coldfront_lake::parquet::source::Source;
 use coldfront_lake::parquet::writer::{FileWriter, Format, Written, zstd};
 use coldfront_lake::parquet::{adapt, data_file, piece_sums, recode};
@@ -22,7 +22,7 @@ use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
 
 use super::origins::{Origins, origin, with_origins};
 use super::plan::{Bin, Input};
-use super::rows::{self, Kept};
+use super::rows::{self, BATCH_ROWS, Kept};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::policy::Policy;
@@ -150,7 +150,8 @@ impl Rewriter<'_> {
             }
             let what = opened.url.clone();
             let positions = deletes.positions.get(&input.file.path).cloned().unwrap_or_default();
-            let mut batches = rows::stream(opened, None, positions, deletes.equality_for(input), input.file.sequence)?;
+            let (equality, batch_rows) = (deletes.equality_for(input), defaults::batch_rows(self.metadata, BATCH_ROWS));
+            let mut batches = rows::stream(opened, None, positions, equality, input.file.sequence, batch_rows)?;
             while let Some(Kept { batch, runs }) = batches.try_next().await? {
                 let runs = runs.into_iter().map(|run| origin(at, run.start)..origin(at, run.end));
                 let batch = match &current {
@@ -374,7 +375,7 @@ impl Sink<'_> {
         }
         small_runs.into_iter().for_each(|run| self.origins.push(run));
         let (none, sequence) = (Arc::clone(&deletes.none), self.bin.inputs[input].file.sequence);
-        let mut batches = rows::stream(from.clone(), Some(small), Default::default(), none, sequence)?;
+        let mut batches = rows::stream(from.clone(), Some(small), Default::default(), none, sequence, BATCH_ROWS)?;
         while let Some(kept) = batches.try_next().await? {
             self.write(format, &kept.batch).await?;
         }

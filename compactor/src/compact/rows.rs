@@ -15,7 +15,7 @@ use roaring::RoaringTreemap;
 use crate::error::Result;
 
 /// Rows decoded at a time.
-const BATCH_ROWS: usize = 8192;
+pub const BATCH_ROWS: usize = 8192;
 
 /// The rows of a batch that are not deleted, with their positions among all rows of the stream.
 pub struct Kept {
@@ -30,9 +30,10 @@ pub fn stream(
     positions: RoaringTreemap,
     equality: Arc<Equality>,
     sequence: i64,
+    batch_rows: usize,
 ) -> Result<BoxStream<'static, Result<Kept>>> {
     let what = format!("could not read {}", source.url);
-    let mut builder = source.into_batches().with_batch_size(BATCH_ROWS);
+    let mut builder = source.into_batches().with_batch_size(batch_rows);
     if let Some(row_groups) = row_groups {
         builder = builder.with_row_groups(row_groups);
     }

@@ -63,6 +63,9 @@ impl Transaction {
                 Action::SetProperties(properties) => {
                     updates.push(TableUpdate::SetProperties { updates: properties.clone() })
                 }
+                Action::RemoveProperties(keys) => {
+                    updates.push(TableUpdate::RemoveProperties { removals: keys.clone() })
+                }
                 Action::AlterSchema(changes) => updates.extend(txn::alter_schema(table, &context.metadata, changes)?),
                 Action::Create(_) => return Err(error::protocol("a table must be created by a request of its own")),
                 Action::Drop => {

@@ -7,7 +7,7 @@ use coldfront_core::conversion::Conversion;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::write::{Column, ColumnChange};
-use coldfront_core::{numeric, sqlstate};
+use coldfront_core::{default_property, numeric, sqlstate};
 use coldfront_lake::metadata::FullSchema;
 use coldfront_lake::metadata::columns::{self, TakenNames};
 use coldfront_lake::metadata::{conversions, defaults, hidden};
@@ -138,7 +138,8 @@ impl<'a> Hiding<'a> {
         let former_fields = conversions::property_after(self.metadata, former, conversion);
         self.properties.insert(format!("{}{}", conversions::PROPERTY_PREFIX, field.id), former_fields);
         if let Some(default) = converted_default(self.metadata, former, conversion) {
-            self.properties.insert(format!("{}{}", defaults::PROPERTY_PREFIX, field.id), hex::encode(default));
+            self.properties
+                .insert(format!("{}{}", defaults::PROPERTY_PREFIX, field.id), default_property::encode(&default));
         }
     }
 }

@@ -17,6 +17,12 @@ CREATE OR REPLACE FUNCTION coldfront._conversions(p_table regclass)
      WHERE NOT coldfront._stores_alike(c.type, t.type);
 $$;
 
+-- Whether a conversion would apply to the elements of an array that the lake stores as text, which stays the same.
+CREATE OR REPLACE FUNCTION coldfront._is_array_text(p_description jsonb, p_column name, p_source text) RETURNS boolean
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p_source LIKE '%[]' AND (p_description -> 'convertible' ->> p_column) IS NOT DISTINCT FROM 'string';
+$$;
+
 -- Returns for each column that the engine cannot convert on reading the reason, or NULL if there is no such column.
 -- In a mesh and in an adopted table, that is true of every change except for Iceberg's promotions.
 CREATE OR REPLACE FUNCTION coldfront._conversion_obstacles(p_table regclass, p_is_shared boolean) RETURNS jsonb
@@ -38,7 +44,8 @@ BEGIN
     RETURN (SELECT jsonb_object_agg(name, reason) FILTER (WHERE reason IS NOT NULL)
               FROM coldfront._conversions(p_table) AS c,
                    coalesce(v_reason, CASE
-                       WHEN v_description -> 'convertible' ->> name = c.source THEN NULL
+                       WHEN v_description -> 'convertible' ->> name = c.source
+                            OR coldfront._is_array_text(v_description, name, c.source) THEN NULL
                        WHEN c.conversion IS NULL OR v_description -> 'convertible' ? name
                            THEN format('The lake stores %s and %s differently.', c.former_type, c.type)
                        ELSE 'The new type has other partitions, and partition_by names the column or has named it.'
@@ -55,13 +62,15 @@ DECLARE
     v_column record;
 BEGIN
     FOR v_column IN SELECT * FROM coldfront._conversions(p_table) WHERE conversion IS NOT NULL LOOP
-        -- Any other stand-in may force a rewrite as soon as a value does not fit it, so it needs a reader.
+        PERFORM coldfront._ddl(p_table,
+            format('ALTER FOREIGN TABLE %s ALTER %I TYPE %s', v_cold, v_column.name, v_column.type));
+        CONTINUE WHEN coldfront._is_array_text(coldfront._describe_lake_table(v_entry.iceberg_table), v_column.name,
+                                               v_column.source);
+        -- A stand-in for any other type may force a rewrite as soon as a value does not fit it, so it needs a reader.
         PERFORM coldfront._lake_action(v_entry.iceberg_table, 'alter_schema', jsonb_build_array(jsonb_build_object(
             'convert', jsonb_build_object(
                 'name', v_column.name, 'conversion', v_column.conversion,
                 'keeps_stand_in', v_column.is_relabeled OR coldfront._has_other_readers()))));
-        PERFORM coldfront._ddl(p_table,
-            format('ALTER FOREIGN TABLE %s ALTER %I TYPE %s', v_cold, v_column.name, v_column.type));
         PERFORM coldfront._ddl(p_table, coldfront._default_marker(v_entry.foreign_table, v_column.name))
            FROM pg_attribute
           WHERE attrelid = v_cold AND attname = v_column.name

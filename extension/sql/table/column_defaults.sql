@@ -55,8 +55,12 @@ CREATE OR REPLACE FUNCTION coldfront._default_obstacle(p_table regclass, p_is_sh
       FROM coldfront._entry_of(p_table) AS v, coldfront._describe_lake_table(v.iceberg_table) AS d;
 $$;
 
+-- Returns the value that the property of a default holds. See common/core/src/default_property.rs.
+CREATE OR REPLACE FUNCTION coldfront._default_bytes(p_property text) RETURNS bytea
+    LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', '_default_bytes_wrapper';
+
 -- Records the default of a new column in the table's metadata, and hides the column from other engines.
-CREATE OR REPLACE FUNCTION coldfront._defer_default(p_table regclass, p_column name, p_value bytea) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._defer_default(p_table regclass, p_column name, p_value text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
@@ -67,7 +71,7 @@ BEGIN
       FROM coldfront._describe_lake_table(v_entry.iceberg_table) AS d, jsonb_array_elements(d -> 'columns') AS f
      WHERE coldfront._column_of_alias(f ->> 'name') = p_column;
     PERFORM coldfront._lake_action(v_entry.iceberg_table, 'set_properties', jsonb_build_object(
-        'coldfront.initial-default.' || (v_field ->> 'id'), encode(p_value, 'hex'),
+        'coldfront.initial-default.' || (v_field ->> 'id'), p_value,
         'coldfront.hidden-columns', (v_hidden || v_field)::text));
     PERFORM coldfront._ddl(p_table, coldfront._default_marker(v_entry.foreign_table, p_column));
 END

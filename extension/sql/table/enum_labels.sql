@@ -16,6 +16,7 @@ DECLARE
         ARRAY(SELECT format('concat(%I) = %L', c, p_label) FROM unnest(p_plain) AS c
               UNION ALL SELECT format('strpos(concat(%I), %L) > 0', c, v_part) FROM unnest(p_nested) AS c), ' OR ');
     v_count bigint;
+    v_outdated jsonb;
 BEGIN
     PERFORM coldfront._invalidate_attempts(v_entry.schema_name, v_entry.table_name);
     PERFORM coldfront._drop_stubs(v_entry, p_drains => true, p_ends_snapshots => true);
@@ -24,11 +25,23 @@ BEGIN
                (SELECT relowner::regrole FROM pg_class WHERE oid = p_table)));
     v_count := coldfront._as_owner(p_table,
         format('INSERT INTO %s SELECT * FROM %s WHERE %s', v_taken, v_cold, v_test));
-    IF v_count = 0 THEN
-        RETURN;
-    ELSIF coldfront._as_owner(p_table, format('DELETE FROM %s WHERE %s', v_cold, v_test)) <> v_count THEN
-        RAISE EXCEPTION 'coldfront: the cold rows of % changed while an enum value was being renamed', p_table
-            USING ERRCODE = '40001';
+    IF v_count > 0 THEN
+        IF coldfront._as_owner(p_table, format('DELETE FROM %s WHERE %s', v_cold, v_test)) <> v_count THEN
+            RAISE EXCEPTION 'coldfront: the cold rows of % changed while an enum value was being renamed', p_table
+                USING ERRCODE = '40001';
+        END IF;
+    END IF;
+    -- No row needs a recorded default with the label any more, but it would apply to a file that another program
+    -- appends without the column. That program must see the column from now on.
+    SELECT jsonb_agg(key) INTO v_outdated
+      FROM coldfront._describe_lake_table(v_entry.iceberg_table) AS d, jsonb_array_elements(d -> 'columns') AS f,
+           coldfront._column_of_alias(f ->> 'name') AS name, concat('coldfront.initial-default.', f ->> 'id') AS key,
+           coldfront._default_bytes(d -> 'properties' ->> key) AS stored
+     WHERE name = ANY (p_plain) AND stored = convert_to(p_label, 'UTF8')
+        OR name = ANY (p_nested) AND position(convert_to(v_part, 'UTF8') IN stored) > 0;
+    IF v_outdated IS NOT NULL THEN
+        PERFORM coldfront._lake_action(v_entry.iceberg_table, 'remove_properties', v_outdated);
+        PERFORM coldfront._write_lake_table(v_entry.iceberg_table, '["write_defaults"]');
     END IF;
 END
 $$;

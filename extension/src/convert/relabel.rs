@@ -75,9 +75,9 @@ fn is_relabeling(from: Type, to: Type) -> bool {
         let (context, form) = (COERCION_ASSIGNMENT, COERCE_IMPLICIT_CAST);
         let cast = pg_sys::coerce_to_target_type(state, column, from.0, to.0, to.1, context, form, -1);
         // Planning would inline a user's cast function, and run the calls in it with the caller's privileges.
-        // The binary cast of xml is built in too, although it is not implicit.
-        let is_xml_text = from.0 == pg_sys::XMLOID && [pg_sys::TEXTOID, pg_sys::VARCHAROID].contains(&to.0);
-        if cast.is_null() || !(is_xml_text || pg_sys::IsBinaryCoercible(from.0, to.0)) {
+        let mut function = pg_sys::InvalidOid;
+        let path = pg_sys::find_coercion_pathway(to.0, from.0, context, &raw mut function);
+        if cast.is_null() || path != pg_sys::CoercionPathType::COERCION_PATH_RELABELTYPE {
             return false;
         }
         // Planning also folds the constraints of a domain.

@@ -12,6 +12,7 @@ use arrow_array::{
 };
 use arrow_schema::DataType;
 use coldfront_core::{
+    default_property,
     frame::{Scope, TableStats},
     sqlstate,
     types::ColumnType,
@@ -35,9 +36,6 @@ use crate::{
     },
     txn,
 };
-
-/// Every later metadata file of the table repeats the value. PostgreSQL records a larger one only if it can compress it.
-const VALUE_MAX_BYTES: usize = 8192;
 
 /// A table within these limits is rewritten in about a second.
 const SMALL_ROWS: u64 = 300_000;
@@ -80,14 +78,11 @@ pub(super) fn apply(table: pg_sys::Oid, foreign_table: pg_sys::Oid, mut defaults
 }
 
 /// Returns the value to record, or the reason why the files must get it at once.
-fn deferrable_value(table: pg_sys::Oid, default: &ColumnDefault) -> std::result::Result<Vec<u8>, String> {
+fn deferrable_value(table: pg_sys::Oid, default: &ColumnDefault) -> std::result::Result<String, String> {
     let query = "SELECT coldfront._default_obstacle($1::pg_catalog.regclass, $2)";
     call::<String>(table, query, &[mesh::is_member().into()]).map_or(Ok(()), Err)?;
-    match serialize(default) {
-        Some(value) if value.len() <= VALUE_MAX_BYTES => Ok(value),
-        Some(_) => Err("The default is larger than 8 KiB, and every metadata file would have to repeat it.".into()),
-        None => Err("The default cannot be recorded in the table's metadata.".into()),
-    }
+    let value = serialize(default).ok_or("The default cannot be recorded in the table's metadata.")?;
+    Ok(default_property::encode(&value))
 }
 
 /// The committed state of a table's cold rows. It is unknown if the transaction has created or renamed the table.

@@ -262,7 +262,7 @@ fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>)
         return Effect::Other;
     }
     let (former, using) = (catalog::column_type(table, number), column.raw_default());
-    let is_plain = using.is_none_or(|using| is_plain_conversion(using, &name, (ty, typmod)));
+    let is_plain = using.is_none_or(|using| only_casts(using, &name, &|cast| cast == (ty, typmod)));
     match call(table, query, &[name.as_str().into(), ty.into(), typmod.into(), collation.into()]) {
         // PostgreSQL reports the missing column.
         None => return Effect::Widens,
@@ -278,7 +278,7 @@ fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>)
         pg_sys::can_coerce_type(1, &raw const former, &raw const ty, pg_sys::CoercionContext::COERCION_ASSIGNMENT)
     };
     if let Some(using) = using
-        && !(is_plain && has_cast)
+        && !(has_cast && only_casts(using, &name, &|(cast, _)| cast == former || cast == ty))
         && using.tag() != Tag::T_A_Const
     {
         let wrapped = node::make::<pg_sys::CoalesceExpr>();
@@ -291,15 +291,14 @@ fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>)
     Effect::Converts
 }
 
-/// Whether a USING clause only names the column and perhaps casts it to its new type.
-fn is_plain_conversion(using: Tree, column: &str, new_type: (pg_sys::Oid, i32)) -> bool {
+/// Whether a USING clause only names the column, and perhaps casts it to types that pass a test.
+fn only_casts(using: Tree, column: &str, is_allowed: &dyn Fn((pg_sys::Oid, i32)) -> bool) -> bool {
     if let Some(cast) = using.downcast::<pg_sys::TypeCast>() {
-        return cast.type_name().resolve() == new_type && is_plain_conversion(cast.arg(), column, new_type);
+        return is_allowed(cast.type_name().resolve()) && only_casts(cast.arg(), column, is_allowed);
     }
-    let Some([field]) = using.downcast::<pg_sys::ColumnRef>().and_then(|name| name.fields().exactly()) else {
-        return false;
-    };
-    field.downcast::<pg_sys::String>().is_some_and(|name| name.sval() == column)
+    // Only the table can qualify the name.
+    let field = using.downcast::<pg_sys::ColumnRef>().and_then(|name| name.fields().iter().last());
+    field.and_then(|field| field.downcast::<pg_sys::String>()).is_some_and(|name| name.sval() == column)
 }
 
 fn skip_validation<'a>(plan: &mut Plan<'a>, table: pg_sys::Oid) {

@@ -30,6 +30,11 @@ fn _conversion(from: &str, to: &str) -> Option<JsonB> {
     Some(JsonB(json!({"name": conversion, "source": source})))
 }
 
+#[pg_extern]
+fn _default_bytes(property: &str) -> Option<Vec<u8>> {
+    coldfront_core::default_property::decode(property)
+}
+
 /// Returns the Iceberg type of a PostgreSQL type, in the format of table metadata.
 #[pg_extern]
 fn _iceberg_type(declared: &str) -> JsonB {

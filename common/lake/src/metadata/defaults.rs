@@ -1,14 +1,17 @@
 //! The value that a column has in the data files that were written before it was added. A stored NULL stays NULL.
 //!
 //! Format version 2 forbids `initial-default`, so a table property holds the value instead, by field ID and in hexadecimal
-//! (Spec, "Binary single-value serialization"). Other programs ignore it. It is never removed, because old snapshots need
-//! it, and because a rollback brings their files back.
+//! (Spec, "Binary single-value serialization"). Other programs ignore it. It stays after the files have been filled,
+//! because old snapshots need it, and because a rollback brings their files back. Only the renaming of an enum label in it
+//! removes it, which also ends the access to those snapshots.
 
+use coldfront_core::default_property;
 use iceberg::spec::{DataFile, Datum, Literal, NestedField, PrimitiveLiteral, PrimitiveType, TableMetadata, Type};
 
 use super::conversions;
 
 pub const PROPERTY_PREFIX: &str = "coldfront.initial-default.";
+const BATCH_BYTES: usize = 32 << 20;
 
 /// Returns the default of a field, from the schema or from its property. That of a list or a struct is the text
 /// of PostgreSQL's value.
@@ -28,8 +31,13 @@ pub fn property(metadata: &TableMetadata, field_id: i32) -> Option<&String> {
 
 /// Reads the value of a property. Its column may have been widened since.
 pub fn decode(text: &str, kind: &PrimitiveType) -> Option<PrimitiveLiteral> {
-    let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok());
-    Some(Datum::try_from_bytes(&bytes.collect::<Option<Vec<_>>>()?, kind.clone()).ok()?.literal().clone())
+    Some(Datum::try_from_bytes(&default_property::decode(text)?, kind.clone()).ok()?.literal().clone())
+}
+
+/// Returns how many rows of an older file may be read at once. Each of them gets its own copy of the defaults.
+pub fn batch_rows(metadata: &TableMetadata, usual: usize) -> usize {
+    let stored = field_ids(metadata).into_iter().filter_map(|id| default_property::decode(property(metadata, id)?));
+    (BATCH_BYTES / stored.map(|value| value.len()).sum::<usize>().max(1)).clamp(1, usual)
 }
 
 /// Returns the IDs of the current fields that older files may lack, because they have such a property or
