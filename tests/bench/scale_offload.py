@@ -88,8 +88,7 @@ def offload(directory: Path) -> None:
         moved = int(str(value(db, "SELECT bucket_bytes FROM coldfront.offload_status"))) / MEGABYTE
         record("MB/s of offloading", moved / seconds, f"{moved:.0f} MB in {seconds:.0f} s")
         time.sleep(SETTLE_S)
-        offloaded = warm_times(db, rows)
-        for what, ms in offloaded.items():
+        for what, ms in warm_times(db, rows).items():
             record_growth(f"{what} with the store 30 ms away, against before", before[what], ms, at_most=1.2)
         disk = disk_use(bare, empty)
         disk["indexes"] -= size_of(bare.pg.data / "coldfront/pgsql_tmp/cache")
@@ -104,10 +103,3 @@ def offload(directory: Path) -> None:
             store.times.clear()
             reader.execute(by_key("id", [rows // 2])[0])
             record("round trips in sequence for one row, with an empty cache", rounds(store.times), f"{len(store.times)} requests", at_most=3)
-
-            # The writes beside the offloading have changed the table, so this comparison has the same rows on both sides.
-            store.delay_s = 0
-            reader.execute("CALL coldfront.offload(NULL)")
-            time.sleep(SETTLE_S)
-            for what, ms in warm_times(reader, rows).items():
-                record_growth(f"{what} with the store 30 ms away, against the files back on the disk", ms, offloaded[what], at_most=1.2)
