@@ -186,7 +186,10 @@ def test_an_older_snapshot_cannot_read_rewritten_rows(t, change):
         ("SELECT", "ALTER ts TYPE timestamptz(6) USING ts::timestamptz"),
         ("SELECT", "ALTER n TYPE numeric USING @.n::numeric(12,2)"),
         ("CREATE EXTENSION IF NOT EXISTS citext; CREATE UNIQUE INDEX ON @ (code)", "ALTER code TYPE citext"),
-        ("ALTER TABLE @ ADD a numeric(8,1)[][], ADD b char(2)[][]; UPDATE @ SET a = '{{1},{NaN}}', b = '{{a}}'", "ALTER a TYPE numeric[], ALTER b TYPE bpchar[]"),
+        (
+            "ALTER TABLE @ ADD a numeric(8,1)[][], ADD b char(2)[][]; UPDATE @ SET a = '{{1},{NaN}}', b = '{{a}}'",
+            "ALTER a TYPE numeric[], ALTER b TYPE bpchar[]",
+        ),
     ],
 )
 def test_rare_changes_are_instant_too(t, first, change):
