@@ -30,7 +30,7 @@ def test_twin_scripts_pass_without_the_iceberg_extension(own_stack, pattern):
 
 
 def test_raw_sql_names_the_missing_extension(db):
-    assert "avro" in str(fails(db, "SELECT coldfront.query('SELECT 1')", "58030"))
+    assert "httpfs" in str(fails(db, "SELECT coldfront.query('SELECT 1')", "58030"))
 
 
 def test_a_table_is_released_adopted_and_checked(db):
