@@ -147,8 +147,9 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
     coldfront_engine::findings::open(state.findings_file());
     let (wake, woken) = std::sync::mpsc::channel();
-    if let Some(configured) = &settings.cache_dir {
-        discard_default_cache(configured, state).context("could not delete the cache in its former directory")?;
+    if let Some(Err(error)) = settings.cache_dir.as_ref().map(|configured| discard_default_cache(configured, state)) {
+        let directory = state.cache_dir();
+        tracing::warn!(directory = %directory.display(), %error, "could not delete the former cache; delete it yourself");
     }
     let cache = Cache::new(&CacheSettings {
         memory_mb: limits.cache_memory_mb(),
