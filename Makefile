@@ -178,11 +178,13 @@ advisories: ## download the current security advisories, and check the crates ag
 .PHONY: site
 site: ## build the manual as a searchable site in .local/site; SERVE=1 serves it on this machine instead
 	@ops/site/build.sh $(if $(SERVE),--serve)
-.PHONY: qualify qualify-report
+.PHONY: qualify qualify-report qualify-save
 qualify: ## run the long targets on a release build, and continue where the last call ended; MINUTES= is a time budget; ONLY= selects runs
 	@exec python3 -m ops.qualify $(if $(ONLY),--only '$(ONLY)') $(if $(MINUTES),--minutes '$(MINUTES)')
 qualify-report: ## print the results of the qualification, and fail unless all runs have passed
 	@python3 -m ops.qualify --report
+qualify-save: ## write the results of the qualification to the repository, so that other machines can continue it
+	@python3 -m ops.qualify --save
 .PHONY: release release-data
 release: ## write the packages, their checksums and a tag for a clean and qualified commit
 	@ops/release/release.sh

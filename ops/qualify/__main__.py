@@ -1,4 +1,4 @@
-"""Runs the qualification, or prints its report. CONTRIBUTING.md describes both."""
+"""Runs the qualification, prints its report, or saves its results. CONTRIBUTING.md describes all three."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import signal
 import sys
 from fnmatch import fnmatchcase
 
-from . import checkout, plan, records
+from . import checkout, plan, records, saved
 from .report import Report
 from .run import Run
 from .runner import Refusal, Runner, say
@@ -45,9 +45,14 @@ def main() -> int:
     parser.add_argument("--only", default="", help="patterns for the names of runs, separated by spaces or commas")
     parser.add_argument("--minutes", type=float, help="start no run that is expected to end later than this")
     parser.add_argument("--report", action="store_true", help="print the report, and fail unless every run has passed")
+    parser.add_argument("--save", action="store_true", help="write the results to the repository, for other machines")
     options = parser.parse_args()
     try:
         check_plan()
+        saved.load()
+        if options.save:
+            say(f"saved {saved.save()} attempts; commit {saved.FILE.relative_to(checkout.ROOT)}")
+            return 0
         if not options.report:
             return 0 if qualify(options.only.replace(",", " ").split(), options.minutes) else 1
         report = Report()

@@ -45,6 +45,14 @@ class Record:
         return Key(self.product, self.tests)
 
     @property
+    def file(self) -> Path:
+        return self.directory / "record.json"
+
+    @property
+    def explanation_file(self) -> Path:
+        return self.directory / "explanation.txt"
+
+    @property
     def log(self) -> Path:
         return self.directory / "log"
 
@@ -54,16 +62,19 @@ class Record:
 
     @property
     def explanation(self) -> str:
-        path = self.directory / "explanation.txt"
-        return " ".join(path.read_text().split()) if path.exists() else ""
+        path = self.explanation_file
+        return " ".join(path.read_text(encoding="utf-8").split()) if path.exists() else ""
+
+    def fields(self) -> dict[str, object]:
+        return {name: value for name, value in asdict(self).items() if name != "directory"}
 
     def save(self) -> None:
         new = self.directory / "record.new"
         with new.open("w") as file:
-            json.dump({name: value for name, value in asdict(self).items() if name != "directory"}, file, indent=2)
+            json.dump(self.fields(), file, indent=2)
             file.flush()
             os.fsync(file.fileno())
-        new.replace(self.directory / "record.json")
+        new.replace(self.file)
 
 
 def home() -> Path:

@@ -24,7 +24,7 @@ def table(headings: list[str], rows: Iterable[list[str]]) -> str:
 
 
 def log_of(record: Record) -> str:
-    return f"`{record.log.relative_to(records.home())}`"
+    return f"`{record.log.relative_to(records.home())}`" if record.log.exists() else "on another machine"
 
 
 def seed_of(record: Record) -> str:

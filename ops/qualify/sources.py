@@ -20,6 +20,8 @@ from pathlib import PurePosixPath
 from .checkout import ROOT, output, untracked
 from .run import Run
 
+# No result depends on the file that records the results.
+SAVED_RESULTS = "ops/qualify/results.jsonl"
 MANUAL = re.compile(r"docs/.*|.*\.md")
 BESIDE_THE_PRODUCT = re.compile(r"(tests|ops|docker|\.ci|\.github|engine/tests|common/\w+/tests)/.*|Makefile|\.gitignore|(deny|ruff|rustfmt)\.toml")
 # These decide what is built and installed. The data of earlier releases changes only with the version.
@@ -85,7 +87,7 @@ class Sources:
 
     def __init__(self) -> None:
         listed = output("git", "ls-files", "-z").split("\0") + untracked()
-        self.contents = {path: (ROOT / path).read_bytes() for path in listed if (ROOT / path).is_file()}
+        self.contents = {path: (ROOT / path).read_bytes() for path in listed if (ROOT / path).is_file() and path != SAVED_RESULTS}
         self.lines = {path: f"{path} {os.access(ROOT / path, os.X_OK)} {hashlib.sha256(data).hexdigest()}" for path, data in self.contents.items()}
         self.product = checksum(self.lines[path] for path in sorted(self.lines) if is_product(path))
         self.tools = [path for path in self.contents if path.startswith(("tests/", "ops/", "docker/")) and not MANUAL.fullmatch(path)]

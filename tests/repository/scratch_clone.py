@@ -11,7 +11,7 @@ from pathlib import Path
 
 from stack import REPO
 
-OWN_RULES = re.findall(r"^(?:qualify|qualify-report|release|release-data):.*\n\t.*\n", (REPO / "Makefile").read_text(), re.MULTILINE)
+OWN_RULES = re.findall(r"^(?:qualify|qualify-report|qualify-save|release|release-data):.*\n\t.*\n", (REPO / "Makefile").read_text(), re.MULTILINE)
 MAKEFILE = """SHELL := /bin/bash
 install:
 \t@ops/dev/build.sh
@@ -29,7 +29,7 @@ PLAN = """from .run import Run
 RUNS = [Run("first", "first SEED={seed}", 10, cleanup="tidy"), Run("second", "second", 1, versions=(17,))]
 LEFT_OUT = {"emulated": "It needs an emulator."}
 LIMITS = ["The runs are small."]
-NOT_TESTS = {"install", "package", "tidy", "qualify", "qualify-report", "release", "release-data"}
+NOT_TESTS = {"install", "package", "tidy", "qualify", "qualify-report", "qualify-save", "release", "release-data"}
 """
 FILES = {
     "Makefile": MAKEFILE + "".join(OWN_RULES),
@@ -72,7 +72,7 @@ class Clone:
     def create(cls, directory: Path) -> Clone:
         clone = cls(directory / "clone")
         for folder in ("ops/qualify", "ops/release"):
-            shutil.copytree(REPO / folder, clone.path / folder, ignore=shutil.ignore_patterns("__pycache__"))
+            shutil.copytree(REPO / folder, clone.path / folder, ignore=shutil.ignore_patterns("__pycache__", "results.jsonl"))
         for name, text in {**FILES, "ops/dev/env.sh": (REPO / "ops/dev/env.sh").read_text()}.items():
             clone.append(name, text, mode="w")
         clone.git("init", "--quiet")

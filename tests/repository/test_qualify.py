@@ -107,6 +107,28 @@ def test_results_are_recorded_and_hold_in_a_new_clone(clone):
     assert "Qualified. 2 of 2" in report and "| `make emulated` | It needs an emulator. |" in report and "* The runs are small." in report
 
 
+def test_saved_results_hold_on_another_machine(clone, tmp_path):
+    clone.append("ops/qualify/plan.py", 'RUNS[1] = Run("second", "second", 1, files=("*",))\n')
+    clone.qualify(fails=True, IN_first="false")
+    failed_call = clone.calls()[0]
+    (clone.attempts("first")[0]["directory"] / "explanation.txt").write_text("The disk was full.\n")
+    assert "saved 2 attempts" in clone.make("qualify-save")
+    clone.commit()
+
+    other = Clone(tmp_path / "machine/clone")
+    clone.git("clone", "--quiet", ".", str(other.path))
+    assert other.records != clone.records
+    other.qualify()
+    assert other.calls() == [failed_call]
+    assert "saved 3 attempts" in other.make("qualify-save")
+    assert "| The disk was full. | on another machine |" in other.make("qualify-report")
+
+    other.append("extension/src/lib.rs")
+    assert "Not qualified. 0 of 2" in other.make("qualify-report", fails=True)
+    other.append("extension/coldfront.control", "default_version = '1.3.0'\n", mode="w")
+    assert "saved 0 attempts" in other.make("qualify-save")
+
+
 def test_a_change_voids_only_the_results_that_depend_on_it(clone):
     clone.qualify()
     for name, text, repeated in [
