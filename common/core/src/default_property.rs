@@ -3,29 +3,19 @@
 //! It has the value's bytes in hexadecimal. Every metadata file of the table repeats it, so a long value is compressed.
 //! PostgreSQL does the same, and refuses a default that then exceeds a page.
 
-use std::fmt::Write;
-
 const COMPRESSED_PREFIX: &str = "lz4:";
 const PLAIN_MAX_BYTES: usize = 4096;
 
 pub fn encode(value: &[u8]) -> String {
-    let (prefix, bytes) = match value.len() {
-        ..=PLAIN_MAX_BYTES => ("", value.to_vec()),
-        _ => (COMPRESSED_PREFIX, lz4_flex::compress_prepend_size(value)),
-    };
-    bytes.iter().fold(prefix.to_owned(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    match value.len() {
+        ..=PLAIN_MAX_BYTES => hex::encode(value),
+        _ => format!("{COMPRESSED_PREFIX}{}", hex::encode(lz4_flex::compress_prepend_size(value))),
+    }
 }
 
 pub fn decode(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_prefix(COMPRESSED_PREFIX).unwrap_or(text);
-    let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok());
-    let bytes: Vec<u8> = bytes.collect::<Option<_>>()?;
-    if digits.len() == text.len() {
-        return Some(bytes);
-    }
+    let Some(digits) = text.strip_prefix(COMPRESSED_PREFIX) else { return hex::decode(text).ok() };
+    let bytes = hex::decode(digits).ok()?;
     // Another program could have written any size.
     let (size, compressed) = lz4_flex::block::uncompressed_size(&bytes).ok()?;
     (size <= compressed.len() * usize::from(u8::MAX)).then(|| lz4_flex::decompress(compressed, size).ok())?

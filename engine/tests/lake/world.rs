@@ -10,9 +10,6 @@ use coldfront_core::write::{Action, Rows, Stage, Write};
 use coldfront_lake::Profile;
 use coldfront_lake::store::Stores;
 use futures::TryStreamExt;
-use object_store::aws::AmazonS3Builder;
-use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore};
 
 use crate::support::engine::{Client, Engine};
 use crate::support::seaweed::{KEY, SECRET, SeaweedFs, WAREHOUSE};
@@ -85,31 +82,14 @@ pub fn client_with(engine: &Engine, name: &str, options: &str) -> Client {
 
 /// Objects of a table but for the catalog's own, and keys of its unfinished uploads.
 pub fn objects(name: &str) -> BTreeSet<String> {
-    let (_, s3) = ports();
-    let store = AmazonS3Builder::new()
-        .with_bucket_name(WAREHOUSE)
-        .with_access_key_id(KEY)
-        .with_secret_access_key(SECRET)
-        .with_region("us-east-1")
-        .with_endpoint(format!("http://127.0.0.1:{s3}"))
-        .with_client_options(ClientOptions::new().with_allow_http(true))
-        .build()
-        .unwrap();
+    let (stores, url) = (Stores::new(&lake(), Profile::Batch), format!("s3://{WAREHOUSE}/t/{name}/"));
+    let (store, prefix) = stores.locate(&url).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let prefix = Path::from(format!("t/{name}"));
         let listed: Vec<_> = store.list(Some(&prefix)).try_collect().await.unwrap();
         let mut found: BTreeSet<String> = listed.iter().map(|object| object.location.to_string()).collect();
         found.retain(|object| !object.ends_with(".metadata.json"));
-        let url = format!("s3://{WAREHOUSE}/t/{name}/");
-        found.extend(
-            Stores::new(&lake(), Profile::Batch)
-                .unfinished_uploads(&url)
-                .await
-                .unwrap()
-                .into_iter()
-                .map(|key| format!("upload {key}")),
-        );
+        found.extend(stores.unfinished_uploads(&url).await.unwrap().into_iter().map(|key| format!("upload {key}")));
         found
     })
 }

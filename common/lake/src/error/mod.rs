@@ -211,9 +211,10 @@ impl LakeError {
         matches!(self, Self::Status { status: 500, .. })
     }
 
-    /// Returns true if the requested object does not exist.
+    /// Returns true if the requested object does not exist. A listing gets the same error if its bucket does not exist,
+    /// but it has requested no object.
     pub fn is_missing(&self) -> bool {
-        matches!(self, Self::Store { error: object_store::Error::NotFound { .. }, .. })
+        matches!(self, Self::Store { action, error: object_store::Error::NotFound { .. }, .. } if *action != "list")
     }
 
     /// Whether the object exists, but has to be restored from an archive class before it can be read.

@@ -10,6 +10,8 @@ use object_store::azure::{AzureAuthorizer, AzureCredential};
 use object_store::client::HttpRequest;
 use object_store::gcp::GcpCredential;
 
+use super::root_cause;
+
 const AWS_TOKEN_HEADER: &str = "x-amz-security-token";
 const AWS_DIGEST_HEADER: &str = "x-amz-content-sha256";
 
@@ -52,7 +54,7 @@ impl Credential {
         Self::Azure(Arc::new(AzureCredential::SASToken(pairs.map(|(k, v)| (decode(k), decode(v))).collect())))
     }
 
-    /// Rejects a credential that cannot be put into a header, on which `object_store` would panic.
+    /// Rejects a credential that cannot be put into a header, with a message that names the cause.
     pub fn validated(self) -> Result<Self, NoCredential> {
         let in_headers = match &self {
             Self::Aws(aws) => [Some(aws.key_id.as_str()), aws.token.as_deref()],
@@ -97,24 +99,26 @@ impl Credential {
 
     /// Authorizes a request, replacing any earlier authorization. `service` applies to AWS only. `scope` is the AWS
     /// region or the Azure account.
-    pub fn authorize(&self, request: &mut HttpRequest, service: &str, scope: &str) {
+    pub fn authorize(&self, request: &mut HttpRequest, service: &str, scope: &str) -> Result<(), NoCredential> {
         request.headers_mut().remove(AUTHORIZATION);
-        match self {
+        let outcome = match self {
             Self::Aws(aws) => {
                 request.headers_mut().remove(AWS_TOKEN_HEADER);
                 // The body of an upload cannot be read here, but the earlier signature has its digest.
-                let digest = request.headers().get(AWS_DIGEST_HEADER).and_then(|hex| decode_hex(hex.as_bytes()));
-                AwsAuthorizer::new(aws, service, scope).authorize(request, digest.as_deref());
+                let digest = request.headers().get(AWS_DIGEST_HEADER).and_then(|text| hex::decode(text).ok());
+                AwsAuthorizer::new(aws, service, scope).try_authorize(request, digest.as_deref())
             }
             Self::Google(google) => {
                 let value = HeaderValue::try_from(format!("Bearer {}", google.bearer));
                 request.headers_mut().extend(value.map(|value| (AUTHORIZATION, value)));
+                Ok(())
             }
             Self::Azure(azure) => {
                 remove_from_query(request, self.query_pairs());
-                AzureAuthorizer::new(azure, scope).authorize(request);
+                AzureAuthorizer::new(azure, scope).try_authorize(request)
             }
-        }
+        };
+        outcome.map_err(|error| NoCredential(format!("could not sign a request: {}", root_cause(&error))))
     }
 }
 
@@ -127,10 +131,6 @@ fn remove_from_query(request: &mut HttpRequest, pairs: &[(String, String)]) {
     if let Ok(uri) = format!("{base}?{}", kept.join("&")).trim_end_matches('?').parse() {
         *request.uri_mut() = uri;
     }
-}
-
-fn decode_hex(hex: &[u8]) -> Option<Vec<u8>> {
-    hex.chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
 #[cfg(test)]
@@ -146,9 +146,9 @@ mod tests {
             (google("old"), google("new")),
         ] {
             let mut request = http::Request::put("http://127.0.0.1/b/k?part=1").body(vec![1].into()).unwrap();
-            old.authorize(&mut request, "s3", "r");
+            old.authorize(&mut request, "s3", "r").unwrap();
             assert!(old.was_used_for(&request) && !new.was_used_for(&request));
-            new.authorize(&mut request, "s3", "r");
+            new.authorize(&mut request, "s3", "r").unwrap();
             assert!(new.was_used_for(&request) && !old.was_used_for(&request));
             assert!(request.uri().query().unwrap().starts_with("part=1"));
         }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use coldfront_core::frame::Cloud;
+use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::azure::{AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
-use object_store::client::{HttpClient, HttpConnector};
 use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
-use object_store::{ClientOptions, RetryConfig};
 
 use super::credential::{Credential, NoCredential, Source};
+use super::service::Connector;
 use super::{Http, root_cause, variable};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,15 +58,6 @@ enum Provider {
     Aws(AwsCredentialProvider),
     Google(GcpCredentialProvider),
     Azure(AzureCredentialProvider),
-}
-
-#[derive(Debug)]
-struct Connector(reqwest::Client);
-
-impl HttpConnector for Connector {
-    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
-    }
 }
 
 impl Identity {

@@ -6,6 +6,7 @@ pub(crate) mod credential;
 pub(crate) mod direct;
 pub(crate) mod identity;
 pub(crate) mod outage;
+pub(crate) mod service;
 
 use std::error::Error;
 use std::sync::{Arc, LazyLock};

@@ -87,8 +87,7 @@ impl Authenticator {
                 if renew && credential.was_used_for(request) {
                     credential = source.get(Some(&credential)).await.map_err(missing)?;
                 }
-                credential.authorize(request, service, region);
-                return Ok(());
+                return credential.authorize(request, service, region).map_err(missing);
             }
             Self::Bearer(value) => value.clone(),
             Self::OAuth(oauth) => {

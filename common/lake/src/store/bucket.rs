@@ -31,7 +31,7 @@ use crate::error::store::{
     ARCHIVED, ErrorKind, asks_for_patience, classify_response, from_response, generic, summarize,
 };
 use crate::net::credential::{Credential, NoCredential, Source};
-use crate::net::{CONNECT_TIMEOUT, Http, Profile, retry_after};
+use crate::net::{CONNECT_TIMEOUT, Http, Profile, retry_after, service};
 
 /// How often one request is repeated with other credentials.
 const RENEWALS_MAX: u32 = 3;
@@ -81,6 +81,8 @@ impl Bucket {
                 GoogleCloudStorageBuilder::new()
                     .with_bucket_name(bucket)
                     .with_base_url(base)
+                    // A batch reports its failures inside a successful response, where this layer would not see them.
+                    .with_disable_bulk_delete(true)
                     .with_credentials(self.provider::<GcpCredential>())
                     .with_http_connector(self.clone())
                     .with_retry(retries)
@@ -117,18 +119,18 @@ impl Bucket {
     /// Authorizes a new or changed request. A signer does that for each attempt instead.
     async fn authorize_afresh(&self, request: &mut HttpRequest) -> Result<(), NoCredential> {
         if let Access::Keys(source) = &self.endpoint.access {
-            self.authorize(request, &source.get(None).await?);
+            self.authorize(request, &source.get(None).await?)?;
         }
         Ok(())
     }
 
-    fn authorize(&self, request: &mut HttpRequest, credential: &Credential) {
-        credential.authorize(request, "s3", &self.endpoint.scope);
+    fn authorize(&self, request: &mut HttpRequest, credential: &Credential) -> Result<(), NoCredential> {
+        credential.authorize(request, "s3", &self.endpoint.scope)
     }
 
     /// Sends a request once. During an outage, the error is of a kind after which `object_store` does not repeat it.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let Some(server) = self.servers.server(request.uri()) else { return self.http.call(request).await };
+        let Some(server) = self.servers.server(request.uri()) else { return service::send(&self.http, request).await };
         let silent = |silent| HttpError::new(HttpErrorKind::Unknown, silent);
         server.admit().await.map_err(silent)?;
         let (is_read, began) = (request.method().is_safe(), Instant::now());
@@ -137,7 +139,7 @@ impl Bucket {
             HttpErrorKind::Timeout => began.elapsed() < 2 * CONNECT_TIMEOUT,
             kind => kind == HttpErrorKind::Connect,
         };
-        match server.watch(&self.http, is_read, self.http.call(request), is_unsent).await.map_err(silent)? {
+        match server.watch(&self.http, is_read, service::send(&self.http, request), is_unsent).await.map_err(silent)? {
             Err(error) if server.is_down() => Err(HttpError::new(HttpErrorKind::Unknown, error)),
             outcome => outcome,
         }
@@ -195,7 +197,7 @@ impl Bucket {
     /// Finds out why a HEAD request was rejected. Its response has no body, so the request is repeated as a GET.
     async fn explain_head(&self, mut request: HttpRequest, credential: &Credential) -> Option<String> {
         ask_for_first_byte(&mut request);
-        self.authorize(&mut request, credential);
+        self.authorize(&mut request, credential).ok()?;
         let failed = self.send(request).await.ok()?.err()?;
         failed.status().is_client_error().then(|| failed.into_body())
     }
@@ -228,7 +230,7 @@ impl Bucket {
             if let Some(Ok(renewed)) = &renewed
                 && rejected != Some(renewed)
             {
-                self.authorize(request, renewed);
+                self.authorize(request, renewed).map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
                 renewals += 1;
                 continue;
             }
