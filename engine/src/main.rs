@@ -147,9 +147,9 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
     coldfront_engine::findings::open(state.findings_file());
     let (wake, woken) = std::sync::mpsc::channel();
-    if let Some(Err(error)) = settings.cache_dir.as_ref().map(|configured| discard_default_cache(configured, state)) {
-        let directory = state.cache_dir();
-        tracing::warn!(directory = %directory.display(), %error, "could not delete the former cache; delete it yourself");
+    if let Some(configured) = &settings.cache_dir {
+        discard_unused(&state.cache_dir(), configured, coldfront_engine::cache::discard);
+        discard_unused(&state.index_dir(), configured, |directory| fs::remove_dir_all(directory));
     }
     let cache = Cache::new(&CacheSettings {
         memory_mb: limits.cache_memory_mb(),
@@ -163,16 +163,15 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     Ok(Server::bind(engine, &settings.socket)?)
 }
 
-/// Deletes the blocks and indexes from before a cache directory was configured, because no erasure would reach them.
-fn discard_default_cache(configured: &Path, state: &StateDir) -> io::Result<()> {
-    let is_unused = |default: &Path| {
-        let (Ok(default), configured) = (default.canonicalize(), configured.canonicalize()) else { return false };
-        !configured.is_ok_and(|configured| configured.starts_with(default))
-    };
-    if is_unused(&state.cache_dir()) {
-        coldfront_engine::cache::discard(&state.cache_dir())?;
+/// Deletes the blocks or indexes from before a cache directory was configured, because no erasure would reach them.
+fn discard_unused(default: &Path, configured: &Path, discard: fn(&Path) -> io::Result<()>) {
+    let Ok(resolved) = default.canonicalize() else { return };
+    if configured.canonicalize().is_ok_and(|configured| configured.starts_with(resolved)) {
+        return;
     }
-    if is_unused(&state.index_dir()) { fs::remove_dir_all(state.index_dir()) } else { Ok(()) }
+    if let Err(error) = discard(default) {
+        tracing::warn!(directory = %default.display(), %error, "could not delete the former cache; delete it yourself");
+    }
 }
 
 /// Raises the soft limit to the hard limit. This process holds the sockets and files of all sessions, so the usual 1024

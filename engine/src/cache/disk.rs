@@ -120,7 +120,9 @@ impl Disk {
         // Holding all the space lets the queued blocks reach the disk, and keeps new ones out.
         let _paused = timeout(QUEUE_TIMEOUT, self.queue_space.acquire_many(QUEUE_BYTES)).await??;
         if !self.directory.try_exists()? {
-            return Ok(());
+            let Some(Some(_)) = self.opened.peek() else { return Ok(()) };
+            // Somebody has deleted the directory, but the open segments keep their bytes.
+            create(&self.directory)?;
         }
         match self.opened.clone().await {
             Some(opened) => Ok(opened.segments.erase()?),
@@ -154,11 +156,15 @@ pub fn discard(directory: &Path) -> io::Result<()> {
     if directory.exists() { segments::erase(directory) } else { Ok(()) }
 }
 
+fn create(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
+}
+
 fn open(directory: &Path, wanted: u64) -> anyhow::Result<Option<Opened>> {
     if wanted == 0 {
         return Ok(discard(directory).map(|()| None)?);
     }
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    create(directory)?;
     let segment = (wanted / SEGMENTS_MAX).max(SEGMENT_MIN_BYTES);
     // The cache takes at most half of the free space, because it may share its disk with the database.
     let capacity = wanted.min((Space::of(directory).free + used_bytes(directory)?) / 2) / segment * segment;
@@ -187,5 +193,26 @@ fn write(segments: &Segments, queue: mpsc::Receiver<Change>) {
 fn count_failure(outcome: io::Result<()>) {
     if outcome.is_err() {
         counter!(names::CACHE_ERRORS).increment(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_erasure_reaches_the_entries_of_a_deleted_directory() {
+        let parent = tempfile::tempdir().unwrap();
+        let (directory, key) = (parent.path().join("cache"), Key::default().block(1));
+        runtime::handle().block_on(async {
+            let disk = Disk::new(directory.clone(), SEGMENTS_MIN * SEGMENT_MIN_BYTES);
+            disk.erase().await.unwrap();
+            assert!(!directory.exists());
+            disk.opened.clone().await.unwrap().segments.add(key, b"rows").unwrap();
+            std::fs::remove_dir_all(&directory).unwrap();
+            assert!(disk.get(key).await.is_some());
+            disk.erase().await.unwrap();
+            assert_eq!(disk.get(key).await, None);
+        });
     }
 }
