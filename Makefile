@@ -86,7 +86,7 @@ test-recovery: install ## restore a busy server with pg_basebackup, pgBackRest, 
 	@ops/dev/recovery-tools.sh && .local/venv/bin/python tests/torture/tools/with_real_tools.py $(if $(ONLY),--only $(ONLY)) $(if $(SEED),--seed $(SEED))
 .PHONY: torture-life
 torture-life: install ## simulate years in production with overlapping actions of a DBA, and compare with a plain server; SECONDS= SEED= ACTIONS= SMALL_DISKS=1
-	@.local/venv/bin/python tests/torture/life/torture_life.py --seconds $(or $(SECONDS),1800) $(if $(SEED),--seed $(SEED)) $(if $(ACTIONS),--actions $(ACTIONS)) $(if $(SMALL_DISKS),--small-disks)
+	@ops/dev/test-tools.sh && .local/venv/bin/python tests/torture/life/torture_life.py --seconds $(or $(SECONDS),1800) $(if $(SEED),--seed $(SEED)) $(if $(ACTIONS),--actions $(ACTIONS)) $(if $(SMALL_DISKS),--small-disks)
 .PHONY: torture-power
 torture-power: install ## cut the power of a primary, its standby and an object store, as root; CUTS= SEED= ONLY=servers|store
 	@.local/venv/bin/python tests/torture/power/torture_power.py --cuts $(or $(CUTS),200) $(if $(ONLY),--only $(ONLY)) $(if $(SEED),--seed $(SEED))
@@ -135,8 +135,7 @@ torture-mesh: install ## kill, fail over, rebuild and disconnect three servers t
 crowd: install ## check that none of many writers on three servers starves; SECONDS=
 	@.local/venv/bin/python tests/torture/mesh/crowd.py --seconds $(or $(SECONDS),600)
 fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= ROLLUPS= SESSIONS= SEARCHES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows|xmin|zero KIND= KEY= CATALOG=rest|embedded BACKGROUND=1
-	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
-	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KIND),--kind $(KIND)) $(if $(KEY),--key $(KEY)) $(if $(BACKGROUND),--background) $(if $(CATALOG),--catalog $(CATALOG))
+	@ops/dev/test-tools.sh && .local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KIND),--kind $(KIND)) $(if $(KEY),--key $(KEY)) $(if $(BACKGROUND),--background) $(if $(CATALOG),--catalog $(CATALOG))
 .PHONY: fuzz-migrations
 fuzz-migrations: install ## compare PostgreSQL, PyIceberg and DuckDB with a heap table after each step of a random migration; STEPS= SEED= CATALOG=rest|embedded|default
 	@COLDFRONT_CASE_LIMIT_S=0 DDL_STEPS=$(or $(STEPS),300) DDL_SEED=$(or $(SEED),$$$$) .local/venv/bin/python -m pytest -q tests/ddl/test_random_migrations.py $(if $(CATALOG),-k $(CATALOG))
@@ -149,7 +148,7 @@ ifeq ($(WHAT)$(BENCH_QUERIES),application)
 endif
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables, and run TPC-H on Trino (downloads Trino, 1 GB)
-	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/interop/test_interop.py tests/interop/with_*.py
+	@ops/dev/test-tools.sh && ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/interop/test_interop.py tests/interop/with_*.py
 .PHONY: test-image
 test-image: install ## build and run the images, the Compose services, the units and the CloudNativePG manifest, as root; CRDS= validates that manifest
 	@ops/image/build.sh && ops/image/test.sh
@@ -158,7 +157,7 @@ test-guest: install ## run the Debian packages under systemd and the image under
 	@ops/guest/build.sh && .local/venv/bin/python -m pytest -v --durations=0 --durations-min=1 tests/guest/with_*.py $(if $(ONLY),-k "$(ONLY)")
 .PHONY: clients
 clients: install ## run the tools of docs/reference/tools.md that a package registry has
-	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py tests/routes/test_block_ranges.py tests/interop/test_orms.py tests/interop/test_pooler.py
+	@ops/dev/test-tools.sh && ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py tests/routes/test_block_ranges.py tests/interop/test_orms.py tests/interop/test_pooler.py
 .PHONY: test-applications
 test-applications: install ## use, upgrade, purge and restore real applications on tiered tables; ONLY=airflow|synapse|recorder PART=tiered|iceberg
 	@ops/dev/application-tools.sh $(ONLY) && .local/venv/bin/python tests/applications/real_applications.py $(if $(ONLY),--only $(ONLY)) $(if $(PART),--part $(PART))

@@ -165,7 +165,7 @@ def mixed(stack: Stack, compactor: Compactor, rng: random.Random, inserts: int, 
 
 
 def killed(twins: Twins, compactor: Compactor, rng: random.Random, number: int) -> str:
-    task, delay = rng.choice(["compact", "compact", *TASKS]), rng.uniform(0, 0.35)
+    task, delay = rng.choice(["compact", "compact", *TASKS]), rng.uniform(0, 0.35) * rng.random()
     first = 1_000_000 + number * 1000
     work = [f"INSERT INTO {{}} SELECT g, 'k' || g, 0 FROM generate_series({first + at * 20}, {first + at * 20 + 19}) g" for at in range(6)]
     work.insert(3, f"DELETE FROM {{}} WHERE id % 50 = {rng.randrange(50)}")

@@ -2,8 +2,9 @@
 
     crowd.py [--seconds N] [--writers N]
 
-Each writer inserts into one of two tables. The slowest transaction may take at most three times the median. The
-last line reports the latencies and the number of problems. The exit status is 1 if there were any.
+Each writer inserts into one of two tables. The writers of a table take turns, so each of them commits about once while a
+transaction waits. Three times as many commits are starvation. Unlike a time, that number does not grow when the machine
+stalls. The last line reports the latencies and the number of problems. The exit status is 1 if there were any.
 """
 
 from __future__ import annotations
@@ -34,19 +35,24 @@ class Crowd:
         self.mesh, self.done = mesh, threading.Event()
         self.rows: dict[str, list[tuple[int, int, int]]] = {table: [] for table in TABLES}
         self.seconds: list[float] = []
+        # The number of commits to its table during each transaction.
+        self.waits: list[int] = []
         self.errors: Counter[str] = Counter()
 
     def write(self, server: int, writer: int) -> None:
         table, n = TABLES[writer % len(TABLES)], 0
         with self.mesh.connect(server) as db:
             while not self.done.is_set():
-                n, began = n + 1, time.monotonic()
+                n, began, commits_before = n + 1, time.monotonic(), len(self.rows[table])
                 try:
                     db.execute(f"INSERT INTO {table} VALUES (%s, %s, %s)", (server, writer, n))
                 except psycopg.Error as error:
                     self.errors[error.sqlstate or "connection lost"] += 1
                     continue
                 self.seconds.append(time.monotonic() - began)
+                # The first transaction of a session also connects to the engine and the catalog.
+                if n > 1:
+                    self.waits.append(len(self.rows[table]) - commits_before)
                 self.rows[table].append((server, writer, n))
 
     def wrong(self) -> list[str]:
@@ -56,9 +62,9 @@ class Crowd:
                 for table, rows in self.rows.items():
                     if sorted(db.execute(f"SELECT * FROM {table}").fetchall()) != sorted(rows):
                         told.append(f"server {server + 1} does not have exactly the acknowledged rows in {table}")
-        median = statistics.median(self.seconds)
-        if max(self.seconds) > 3 * median:
-            told.append(f"the slowest transaction took {max(self.seconds):.2f} s, but the median is {median:.2f} s")
+        rivals = max(len({row[:2] for row in rows}) for rows in self.rows.values())
+        if max(self.waits) > 3 * rivals:
+            told.append(f"a transaction waited for {max(self.waits)} commits, but its table has only {rivals} writers")
         return told
 
 
@@ -90,6 +96,7 @@ def main() -> int:
     for sentence in told:
         print(sentence)
     took = f"{statistics.median(crowd.seconds) * 1000:.0f} ms each, {max(crowd.seconds) * 1000:.0f} ms at most"
+    took += f", up to {max(crowd.waits)} commits in a wait"
     print(f"crowd: {len(crowd.seconds)} transactions, {took}, {len(told)} problems")
     return 1 if told else 0
 
