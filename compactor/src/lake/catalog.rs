@@ -91,17 +91,26 @@ impl Pointers for CatalogSession {
         .boxed()
     }
 
-    fn set<'a>(&'a self, table: &'a TableId, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<bool, LakeError>> {
+    /// The session with the write lock may end first, while the server still runs this statement. Writers could then
+    /// change rows in the files that it replaces, so it locks those itself.
+    fn set<'a>(
+        &'a self,
+        table: &'a TableId,
+        from: &'a str,
+        to: &'a str,
+        adds_snapshot: bool,
+    ) -> BoxFuture<'a, Result<bool, LakeError>> {
         async move {
             let mut session = self.open().await?;
             let Some(connection) = session.as_mut() else { return Ok(false) };
             let query = sqlx::query(
                 "WITH announced AS (DELETE FROM coldfront.excused_commit WHERE file_name = $6) \
                  UPDATE coldfront_catalog.iceberg_tables SET metadata_location = $5, previous_metadata_location = $4 \
-                 WHERE catalog_name = $1 AND table_namespace = $2 AND table_name = $3 AND metadata_location = $4",
+                 WHERE catalog_name = $1 AND table_namespace = $2 AND table_name = $3 AND metadata_location = $4 \
+                 AND (SELECT CASE WHEN $7 THEN coldfront._lock_files(coldfront._table_ref($2, $3)) ELSE true END)",
             );
             let query = query.bind(CATALOG_ALIAS).bind(table.namespace.join(".")).bind(&table.name).bind(from).bind(to);
-            let changed = query.bind(file_name(to)).execute(&mut *connection).await;
+            let changed = query.bind(file_name(to)).bind(adds_snapshot).execute(&mut *connection).await;
             // Until a cold tier has a new summary, its statements ask the lake. They also make a worker try again.
             let refresh = sqlx::query("SELECT coldfront._refresh_summary(coldfront._table_ref($1, $2))");
             _ = refresh.bind(table.namespace.join(".")).bind(&table.name).execute(connection).await;

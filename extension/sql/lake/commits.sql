@@ -59,6 +59,11 @@ CREATE OR REPLACE FUNCTION coldfront._accept_catalog(p_ref text) RETURNS jsonb
 CREATE OR REPLACE FUNCTION coldfront._drop_abandoned_table(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drop_abandoned_table_wrapper';
 
+-- Returns whether the transaction may replace a table's data files, and keeps that true until it ends. The compactor
+-- calls this in the transaction of each commit that adds a snapshot, with either kind of catalog.
+CREATE OR REPLACE FUNCTION coldfront._lock_files(p_ref text) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lock_files_wrapper';
+
 -- Commits a request of the Iceberg REST specification, for the compactor.
 CREATE OR REPLACE FUNCTION coldfront._commit_to_lake(p_ref text, p_request jsonb) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_commit_to_lake_wrapper';

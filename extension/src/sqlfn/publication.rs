@@ -93,7 +93,9 @@ fn _commit_to_lake(table_ref: &str, request: JsonB) {
     let operation = updates.iter().find_map(|update| update["snapshot"]["summary"]["operation"].as_str());
     // Compaction changes no rows.
     let kind = if operation == Some("replace") { Write::Unseen } else { Write::Rows };
-    keep_positions(table_ref);
+    if !_lock_files(table_ref) {
+        Error::value("55006", format!("coldfront: Iceberg table {table_ref} has undrained updates or deletes")).raise();
+    }
     if kind == Write::Rows {
         // Removed rows must reappear if PostgreSQL is recovered to an earlier point, so this is a joint commit.
         xact::current_id();
@@ -102,13 +104,12 @@ fn _commit_to_lake(table_ref: &str, request: JsonB) {
     write::apply(&table, actions.collect(), kind, xact::writing_command()).or_raise();
 }
 
-/// Fails if undrained changes refer to the table's files, and blocks new ones until the commit is published.
-fn keep_positions(table_ref: &str) {
+/// Returns false if undrained changes refer to the table's files, and blocks new ones until the transaction ends.
+#[pg_extern]
+fn _lock_files(table_ref: &str) -> bool {
     locks::files_xact(table_ref, true);
     let query = "SELECT coldfront._wal_table($1)::pg_catalog.oid";
     let found = Spi::connect(|client| client.select(query, None, &[table_ref.into()])?.first().get_one());
     let foreign_table = found.map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string())).or_raise();
-    if foreign_table.and_then(delta::of).is_some_and(|delta| search::has(delta, layout::is_change)) {
-        Error::value("55006", format!("coldfront: Iceberg table {table_ref} has undrained updates or deletes")).raise();
-    }
+    !foreign_table.and_then(delta::of).is_some_and(|delta| search::has(delta, layout::is_change))
 }

@@ -16,8 +16,15 @@ pub trait Pointers: Send + Sync {
     fn get<'a>(&'a self, table: &'a TableId) -> BoxFuture<'a, Result<Option<String>>>;
     /// Durably records the name of a metadata file that is about to be written. [`Self::set`] removes the record.
     fn announce<'a>(&'a self, table_uuid: &'a str, file_name: &'a str) -> BoxFuture<'a, Result<()>>;
-    /// Durably swaps the location `from` for `to`. Returns false if the current location is not `from`.
-    fn set<'a>(&'a self, table: &'a TableId, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<bool>>;
+    /// Durably swaps the location `from` for `to`. Returns false if the current location is not `from`, or if the commit
+    /// adds a snapshot while undrained changes refer to the table's files.
+    fn set<'a>(
+        &'a self,
+        table: &'a TableId,
+        from: &'a str,
+        to: &'a str,
+        adds_snapshot: bool,
+    ) -> BoxFuture<'a, Result<bool>>;
     fn tables(&self) -> BoxFuture<'_, Result<Vec<TableId>>>;
     /// Writes a change of files to the WAL, as far as they are in the default warehouse.
     fn log<'a>(&'a self, change: FileChange, files: &'a [String]) -> BoxFuture<'a, Result<()>>;
@@ -76,6 +83,7 @@ impl Embedded {
         updates: &[TableUpdate],
     ) -> Result<Vec<u8>> {
         let from = self.metadata_location(table).await?;
+        let adds_snapshot = updates.iter().any(|update| matches!(update, TableUpdate::AddSnapshot { .. }));
         let (files, name, at) = (self.files.clone(), table.to_string(), from.clone());
         let (requirements, updates) = (requirements.to_vec(), updates.to_vec());
         let next = run(table, move || files.build_next(&name, Some(&at), None, &requirements, updates)).await?;
@@ -89,7 +97,7 @@ impl Embedded {
         })
         .await?;
         let what = table.to_string();
-        match self.pointers.set(table, &from, &to).await {
+        match self.pointers.set(table, &from, &to, adds_snapshot).await {
             Ok(true) => Ok(response(&to, &content)),
             Ok(false) => {
                 let files = self.files.clone();
