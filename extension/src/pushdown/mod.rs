@@ -79,8 +79,7 @@ impl<'a> Candidates<'a> {
                     .filter(|local| fallback_plan::is_better(Tree::new(*local), heap_pages, joins_heaps))
                     .unwrap_or_else(|| planner::call_next(self.pushed.as_ptr(), text, options, params.as_ptr()))
             });
-            (*planned).invalItems =
-                pg_sys::list_concat((*planned).invalItems, inlined_functions.unwrap_or(List::EMPTY).as_ptr());
+            (*planned).invalItems = pg_sys::list_concat((*planned).invalItems, inlined_functions.as_ptr());
             planned
         }
     }
@@ -139,7 +138,7 @@ struct Pass<'a> {
     /// One of these queries reads only a tiered table.
     sends_only_hot_rows: bool,
     /// The plan depends on these, although it does not call them.
-    inlined_functions: Option<List<'a, pg_sys::PlanInvalItem>>,
+    inlined_functions: List<'a, pg_sys::PlanInvalItem>,
     reasons: Reasons<'a>,
 }
 
@@ -325,8 +324,8 @@ fn push_down<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Pos
         pass.sends_only_hot_rows |= pushed.sources == 1 && pushed.sends_hot_rows;
     }
     heap_rows::costs::add_semi_joins(&mut pushed, pass.params);
-    let inlined = pass.inlined_functions.into_iter().flatten().chain(pushed.inlined_functions);
-    pass.inlined_functions = Some(query.builder().list(inlined));
+    let inlined = pass.inlined_functions.into_iter().chain(pushed.inlined_functions);
+    pass.inlined_functions = query.builder().list(inlined);
     pass.joins_heaps |= pushed.sources > 1 && !pushed.heaps.is_empty();
     // A subquery that stays in PostgreSQL may read cold tables itself.
     pushed.values.iter().for_each(|value| visit_sub_selects(*value, pass, is_fence));

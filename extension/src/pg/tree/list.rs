@@ -69,6 +69,12 @@ impl<T> Clone for List<'_, T> {
 
 impl<T> Copy for List<'_, T> {}
 
+impl<T: Element> Default for List<'_, T> {
+    fn default() -> Self {
+        Self::EMPTY
+    }
+}
+
 impl<'a, T: Element> List<'a, T> {
     pub const EMPTY: Self = Self(None, PhantomData);
 
