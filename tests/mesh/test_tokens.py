@@ -357,10 +357,11 @@ def test_check_reports_writes_that_only_one_server_has(servers, admin):
 
 def test_a_transaction_does_not_wait_for_a_drain_that_it_blocks(servers, a, b):
     t = servers.table()
-    assert ids(b, t, written(a, f"INSERT INTO {t} VALUES (1)")) == [1]
+    # A reader that had to wait for this row would repeat its request for a drain, and a late one would take the next row too.
+    assert ids(b, t, written(a, f"BEGIN; SET LOCAL coldfront.commit_wait = 'lake'; INSERT INTO {t} VALUES (1); COMMIT")) == [1]
     token = written(a, f"INSERT INTO {t} VALUES (2)")
     with b.transaction(force_rollback=True):
-        b.execute(f"UPDATE {t} SET id = 3")
+        assert b.execute(f"UPDATE {t} SET id = 3").rowcount == 1
         fails(b, f"SELECT coldfront.at_least('{token}')", "25001")
     assert ids(b, t, token) == [1, 2]
 
