@@ -61,6 +61,10 @@ class Record:
         return self.outcome in (FAILED, TIMED_OUT)
 
     @property
+    def is_finished(self) -> bool:
+        return self.outcome == PASSED or self.has_failed
+
+    @property
     def explanation(self) -> str:
         path = self.explanation_file
         return " ".join(path.read_text(encoding="utf-8").split()) if path.exists() else ""
@@ -97,7 +101,7 @@ def attempts(name: str = "*") -> list[Record]:
 
 
 def finished(run: Run) -> list[Record]:
-    return [record for record in attempts(run.name) if record.outcome == PASSED or record.has_failed]
+    return [record for record in attempts(run.name) if record.is_finished]
 
 
 def result(run: Run, key: Key) -> Record | None:

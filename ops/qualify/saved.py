@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 
 from . import checkout, records
-from .records import PASSED, Record
+from .records import Record
 from .sources import SAVED_RESULTS
 
 FILE = checkout.ROOT / SAVED_RESULTS
@@ -22,7 +22,7 @@ def line_of(record: Record) -> str:
 
 def save() -> int:
     """Writes the attempts that have passed or failed, in place of those of an earlier version, and returns their number."""
-    lines = [line_of(record) for record in records.attempts() if record.outcome == PASSED or record.has_failed]
+    lines = [line_of(record) for record in records.attempts() if record.is_finished]
     FILE.write_text("".join(lines), encoding="utf-8")
     return len(lines)
 

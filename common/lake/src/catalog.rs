@@ -195,7 +195,7 @@ impl Catalog {
             self.client.parse(&commit.table.to_string(), text.as_bytes())?;
         self.client.requests.fetch_add(1, Relaxed);
         sender.on_send();
-        Ok(embedded.commit(&commit.table, &requirements, &updates).await?.into())
+        Ok(embedded.commit(&commit.table, &requirements, &updates, commit.adds_snapshot()).await?.into())
     }
 
     /// Announces the data files of a large commit. The default warehouse logs them now, and not under the table's lock.

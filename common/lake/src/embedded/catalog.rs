@@ -81,9 +81,9 @@ impl Embedded {
         table: &TableId,
         requirements: &[TableRequirement],
         updates: &[TableUpdate],
+        adds_snapshot: bool,
     ) -> Result<Vec<u8>> {
         let from = self.metadata_location(table).await?;
-        let adds_snapshot = updates.iter().any(|update| matches!(update, TableUpdate::AddSnapshot { .. }));
         let (files, name, at) = (self.files.clone(), table.to_string(), from.clone());
         let (requirements, updates) = (requirements.to_vec(), updates.to_vec());
         let next = run(table, move || files.build_next(&name, Some(&at), None, &requirements, updates)).await?;

@@ -227,3 +227,18 @@ impl LakeError {
         self.is_missing() || matches!(self, Self::Damaged { .. })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::LakeError;
+
+    #[test]
+    fn a_listing_of_a_missing_bucket_reports_no_lost_file() {
+        let not_found = |action| {
+            let error = object_store::Error::NotFound { path: "cold".to_owned(), source: "not found".into() };
+            LakeError::Store { action, what: "s3://bucket/cold".to_owned(), error }
+        };
+        assert!(not_found("read").is_lost());
+        assert!(!not_found("list").is_lost());
+    }
+}

@@ -131,16 +131,19 @@ impl Bucket {
     /// Sends a request once. During an outage, the error is of a kind after which `object_store` does not repeat it.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let Some(server) = self.servers.server(request.uri()) else { return service::send(&self.http, request).await };
-        let silent = |silent| HttpError::new(HttpErrorKind::Unknown, silent);
-        server.admit().await.map_err(silent)?;
+        server.admit().await.map_err(final_error)?;
         let (is_read, began) = (request.method().is_safe(), Instant::now());
         // A timeout this early is that of the connection.
         let is_unsent = |error: &HttpError| match error.kind() {
             HttpErrorKind::Timeout => began.elapsed() < 2 * CONNECT_TIMEOUT,
             kind => kind == HttpErrorKind::Connect,
         };
-        match server.watch(&self.http, is_read, service::send(&self.http, request), is_unsent).await.map_err(silent)? {
-            Err(error) if server.is_down() => Err(HttpError::new(HttpErrorKind::Unknown, error)),
+        match server
+            .watch(&self.http, is_read, service::send(&self.http, request), is_unsent)
+            .await
+            .map_err(final_error)?
+        {
+            Err(error) if server.is_down() => Err(final_error(error)),
             outcome => outcome,
         }
     }
@@ -191,7 +194,7 @@ impl Bucket {
             return Ok(());
         }
         let cause = format!("it keeps answering with HTTP {} {summary}", status.as_u16());
-        Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(cause.trim_end())))
+        Err(final_error(std::io::Error::other(cause.trim_end())))
     }
 
     /// Finds out why a HEAD request was rejected. Its response has no body, so the request is repeated as a GET.
@@ -206,7 +209,7 @@ impl Bucket {
     async fn try_key(&self, mut request: HttpRequest, head: HttpResponse) -> Result<HttpResponse, HttpError> {
         let Some(key) = integrity::untried_key(head.headers()) else { return Ok(head) };
         ask_for_first_byte(&mut request);
-        self.authorize_afresh(&mut request).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        self.authorize_afresh(&mut request).await.map_err(final_error)?;
         let response = self.call(request).await?;
         // An empty object has no first byte.
         match response.status() {
@@ -230,7 +233,7 @@ impl Bucket {
             if let Some(Ok(renewed)) = &renewed
                 && rejected != Some(renewed)
             {
-                self.authorize(request, renewed).map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+                self.authorize(request, renewed).map_err(final_error)?;
                 renewals += 1;
                 continue;
             }
@@ -260,6 +263,11 @@ impl Bucket {
     }
 }
 
+/// Wraps an error in the kind after which `object_store` does not repeat the request.
+fn final_error(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, error)
+}
+
 fn ask_for_first_byte(request: &mut HttpRequest) {
     *request.method_mut() = Method::GET;
     request.headers_mut().insert(RANGE, HeaderValue::from_static("bytes=0-0"));
@@ -279,11 +287,11 @@ impl HttpService for Bucket {
         let mut has_changed = is_s3 && integrity::add_digest(&mut request).await;
         if request.uri().path().contains(EMPTY_SEGMENT_ENCODED) {
             let uri = http::Uri::try_from(request.uri().to_string().replace(EMPTY_SEGMENT_ENCODED, ""));
-            *request.uri_mut() = uri.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            *request.uri_mut() = uri.map_err(final_error)?;
             has_changed = true;
         }
         if has_changed {
-            self.authorize_afresh(&mut request).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            self.authorize_afresh(&mut request).await.map_err(final_error)?;
         }
         let mut backoff = Backoff::new(self.profile);
         loop {
