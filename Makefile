@@ -180,7 +180,7 @@ site: ## build the manual as a searchable site in .local/site; SERVE=1 serves it
 .PHONY: qualify qualify-report qualify-save
 qualify: ## run the long targets on a release build, and continue where the last call ended; MINUTES= is a time budget; ONLY= selects runs
 	@exec python3 -m ops.qualify $(if $(ONLY),--only '$(ONLY)') $(if $(MINUTES),--minutes '$(MINUTES)')
-qualify-report: ## print the results of the qualification, and fail unless all runs have passed
+qualify-report: ## print the results of the qualification, and fail unless all runs have passed and each earlier failure is explained
 	@python3 -m ops.qualify --report
 qualify-save: ## write the results of the qualification to the repository, so that other machines can continue it
 	@python3 -m ops.qualify --save

@@ -44,7 +44,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="qualify", description=__doc__)
     parser.add_argument("--only", default="", help="patterns for the names of runs, separated by spaces or commas")
     parser.add_argument("--minutes", type=float, help="start no run that is expected to end later than this")
-    parser.add_argument("--report", action="store_true", help="print the report, and fail unless every run has passed")
+    parser.add_argument("--report", action="store_true", help="print the report, and fail unless the sources are qualified")
     parser.add_argument("--save", action="store_true", help="write the results to the repository, for other machines")
     options = parser.parse_args()
     try:

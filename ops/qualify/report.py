@@ -42,17 +42,20 @@ class Report:
         self.results = {run: records.result(run, sources.key(run)) for run in plan.RUNS}
         self.passed = {run.name: record for run, record in self.results.items() if record and record.outcome == PASSED}
         self.failures = [record for record in records.attempts() if record.has_failed]
-        self.is_qualified = len(self.passed) == len(plan.RUNS)
+        # A run that passes when it is repeated may only have avoided the fault.
+        self.unexplained = [record for record in self.failures if record.run in self.passed and not record.explanation]
+        self.is_complete = len(self.passed) == len(plan.RUNS)
+        self.is_qualified = self.is_complete and not self.unexplained
 
     def summary(self) -> str:
         spent = duration(sum(record.seconds for record in self.passed.values()))
         text = f"{len(self.passed)} of {len(plan.RUNS)} runs have passed, in {spent}."
-        if not self.is_qualified:
+        if not self.is_complete:
             failed = sum(1 for record in self.results.values() if record and record.has_failed)
             left = duration(sum(records.expected_s(run) for run in plan.RUNS if run.name not in self.passed))
             text += f" Failed: {failed}. The remaining runs take an estimated {left}."
-        if unexplained := sum(1 for record in self.failures if record.run in self.passed and not record.explanation):
-            text += f" Earlier failures without an explanation: {unexplained}."
+        if self.unexplained:
+            text += f" Earlier failures without an explanation: {len(self.unexplained)}. Write each cause in `explanation.txt` beside its log."
         return f"{'Qualified' if self.is_qualified else 'Not qualified'}. {text}"
 
     def row(self, run: Run) -> list[str]:

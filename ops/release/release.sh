@@ -18,7 +18,7 @@ tag=v$version
 [ -z "$(changes)" ] || fail "the working tree has uncommitted changes:"$'\n'"$(changes)"
 [ -z "$(git tag --list "$tag")" ] || fail "the tag $tag already exists"
 heading=$(grep -F "## [$version]" CHANGELOG.md) && [[ ${heading,,} != *unreleased* ]] || fail "CHANGELOG.md lacks $version, or still calls it unreleased"
-report=$(python3 -m ops.qualify --report) || fail "this commit is not qualified; \`make qualify-report\` shows what \`make qualify\` has yet to pass"
+report=$(python3 -m ops.qualify --report) || fail "this commit is not qualified; \`make qualify-report\` shows what is missing"
 git var GIT_COMMITTER_IDENT >/dev/null || fail "Git needs your name and address for the tag"
 
 # The packages must hold the build that was qualified, whatever the caller has set.

@@ -156,8 +156,8 @@ def test_a_failure_keeps_its_seed_and_stays_in_the_report(clone):
 
     clone.qualify(IN_first="echo '=== 2 timed out; running them again, alone'")
     assert clone.calls() == [failed_call]
-    report = clone.make("qualify-report")
-    assert "| passed; earlier failures: 1; tests repeated after a timeout: 2 |" in report
+    report = clone.make("qualify-report", fails=True)
+    assert "Not qualified. 2 of 2" in report and "| passed; earlier failures: 1; tests repeated after a timeout: 2 |" in report
     assert "It passed without any change" in report and "without an explanation: 1" in report
 
     (clone.attempts("first")[0]["directory"] / "explanation.txt").write_text("The disk\nwas full.\n")
