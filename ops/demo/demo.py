@@ -123,7 +123,7 @@ def read_on_standby(out: Transcript, db: Connection, totals: list[Row]) -> None:
 
 def read_with_duckdb(out: Transcript, db: Connection, extensions: str) -> int:
     """Returns the number of rows that DuckDB finds in the Iceberg table."""
-    out.heading("5. Any Iceberg reader can query the cold rows, without PostgreSQL")
+    out.heading("5. The cold rows are an open Iceberg table, which DuckDB on this server reads directly")
     location = value(db, "SELECT metadata_location FROM coldfront_catalog.iceberg_tables")
     query = "SELECT count(*) FROM iceberg_scan($metadata_file)"
     out.command("duckdb>", query)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the demo on a temporary server with a standby. With PSQL=1, it opens psql before removing them.
+# Runs the demo on a temporary server with a standby. With PSQL=1, it opens psql before removing the server.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/../dev/env.sh"
@@ -26,13 +26,20 @@ clean_up() {
 }
 trap clean_up EXIT
 
-# By default, the demo would wait for up to a minute until the server starts the archiver.
 "${as_server[@]}" "$PG_BIN/initdb" -D data -A trust -U postgres -E UTF8 --no-sync \
-    --locale-provider=builtin --locale=C.UTF-8 -c listen_addresses= -c unix_socket_directories="$directory" \
-    -c coldfront.maintenance_naptime=2s -c hot_standby_feedback=on -c wal_receiver_status_interval=1s >/dev/null
+    --locale-provider=builtin --locale=C.UTF-8 -c listen_addresses= -c unix_socket_directories="$directory" >/dev/null
 echo "shared_preload_libraries = coldfront" >>"$directory/data/postgresql.conf"
+# By default, the demo would wait for up to a minute until the server starts the archiver.
+printf '%s\n' 'coldfront.maintenance_naptime = 2s' 'hot_standby_feedback = on' 'wal_receiver_status_interval = 1s' \
+    >>"$directory/data/postgresql.auto.conf"
 "${as_server[@]}" "$PG_BIN/pg_ctl" -D data -l log --silent start
 "${as_server[@]}" "$PG_BIN/pg_basebackup" -D standby --checkpoint=fast --write-recovery-conf --no-sync
 "${as_server[@]}" "$PG_BIN/pg_ctl" -D standby -l standby.log -o "-p $STANDBY_PORT" --silent start
 "$LOCAL/venv/bin/python" -u "$ROOT/ops/demo/demo.py" "${1:-$LOCAL/flights}" "$LOCAL/duckdb/extensions"
-[ "${PSQL:-}" != 1 ] || "$PG_BIN/psql"
+[ "${PSQL:-}" = 1 ] || exit 0
+
+# The user gets the server that the manual describes, which has the default settings and no standby.
+"${as_server[@]}" "$PG_BIN/pg_ctl" -D standby -m fast --silent stop
+"$PG_BIN/psql" -qX -c 'ALTER SYSTEM RESET ALL'
+"${as_server[@]}" "$PG_BIN/pg_ctl" -D data -l log -m fast --silent restart
+"$PG_BIN/psql"

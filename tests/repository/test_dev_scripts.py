@@ -62,11 +62,14 @@ def test_the_demo_runs_on_its_own_server_and_removes_it(tmp_path):
     picture = tmp_path / "demo.svg"
     sample = (data / "flights.csv").read_text().splitlines(keepends=True)[::100]
     (tmp_path / "flights.csv").write_text("".join(sample))
-    elsewhere = {"PGHOST": str(tmp_path), "PGSERVICE": "absent", "COLDFRONT_ARCHIVER_DSN": f"postgres:///absent?host={tmp_path}", "PSQL": ""}
+    elsewhere = {"PGHOST": str(tmp_path), "PGSERVICE": "absent", "COLDFRONT_ARCHIVER_DSN": f"postgres:///absent?host={tmp_path}", "PSQL": "1"}
+    typed = f"\\o {tmp_path}/settings\nSELECT name FROM pg_settings WHERE sourcefile LIKE '%auto.conf';\n"
+    environment = {**os.environ, **elsewhere, "PICTURE": str(picture)}
 
-    done = subprocess.run([REPO / "ops/demo/demo.sh", tmp_path], env={**os.environ, **elsewhere, "PICTURE": str(picture)}, capture_output=True, text=True)
+    done = subprocess.run([REPO / "ops/demo/demo.sh", tmp_path], env=environment, input=typed, capture_output=True, text=True)
 
     assert done.returncode == 0, done.stdout + done.stderr
+    assert "(0 rows)" in (tmp_path / "settings").read_text()
     lines = done.stdout.splitlines()
     assert len(lines) <= 50 and max(map(len, lines)) <= 100, "the story should fit on two screens"
     # The demo treats 2014-01-02 as today, and keeps 30 days hot.
