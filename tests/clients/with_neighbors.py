@@ -12,7 +12,7 @@ import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
-from stack import LOCAL, PG_HOME
+from stack import LOCAL, PG_HOME, REPO
 from table_kinds import ALL_KINDS, Table, make_cold
 from twin_tables import NEW, OLD, SETTINGS
 
@@ -31,7 +31,7 @@ from alembic.migration import MigrationContext
 with sa.create_engine(sys.argv[1].replace("postgresql", "postgresql+psycopg")).begin() as db:
     schema = sa.MetaData()
     schema.reflect(db, schema="app")
-    assert compare_metadata(MigrationContext.configure(db, opts={"include_schemas": True}), schema) == []
+    assert compare_metadata(MigrationContext.configure(db, opts=dict(include_schemas=True, OPTIONS)), schema) == []
 """
 
 
@@ -111,7 +111,13 @@ def test_a_dump_of_the_schema_can_do_without_the_extension(bare):
 
 
 def test_alembic_compares_all_schemas(bare):
-    run("python", "-c", ALEMBIC, url(bare))
+    run("python", "-c", ALEMBIC.replace("OPTIONS", ""), url(bare))
+
+
+def test_the_guide_has_the_filter_that_alembic_needs_as_a_superuser(bare):
+    option = re.search("`(include_name=.*?)`", (REPO / "docs/guides/orms.md").read_text())[1]
+    assert run("python", "-c", ALEMBIC.replace("OPTIONS", ""), url(bare, bare.pg.user), check=False).returncode != 0
+    run("python", "-c", ALEMBIC.replace("OPTIONS", option), url(bare, bare.pg.user))
 
 
 def test_postgis_lists_a_tiered_table_once_and_finds_its_cold_rows(bare):
