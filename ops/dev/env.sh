@@ -16,7 +16,7 @@ aarch64) ARCH=arm64 ;;
 esac
 OBJCOPY=${CARGO_BUILD_TARGET:+$MACHINE-linux-gnu-}objcopy
 DUCKDB_PLATFORM=linux_$ARCH
-# The engine's other extensions, such as icu and json, are part of libduckdb.so. Only raw SQL loads postgres_scanner.
+# The engine's other extensions, such as icu and json, are part of libduckdb.so. Only raw SQL loads these.
 DUCKDB_EXTENSIONS=(httpfs avro iceberg postgres_scanner)
 PROFILE=${PROFILE:-debug}
 case $PROFILE in
