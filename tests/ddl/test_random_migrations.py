@@ -22,11 +22,12 @@ pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STEPS, SEED = int(os.environ.get("DDL_STEPS", 20)), int(os.environ.get("DDL_SEED", 1))
 COLUMNS_MAX = 7
 TIMES = ["'2020-01-02 03:04:05.678'", "'1969-12-31 23:59:59.5'", "'2031-05-06'"]
+# The large OID is quoted, because PostgreSQL cannot evaluate a bigint default of that size once the column is an integer.
 VALUES = {
     "int": ["7", "-8"], "bigint": ["7", "5000000000"], "boolean": ["false", "true"], "text": ["'new'", "'old'"], "text[]": ["'{}'", "'{a}'"],
     "float8": ["'NaN'", "'-Infinity'", "0.5"], "real[]": ["'{}'", "'{0.5,NULL}'"], "timestamp": TIMES, "timestamptz": TIMES,
     "numeric(2,2)": ["0.5", "-0.05"], "numeric(9,2)": ["1.5", "-2"], "numeric": ["1.50", "0.25", "1.5", "12345678901.234"],
-    "oid": ["7", "4294967290"], "cidr": ["'10.0.0.1/32'", "'::/0'"], "inet": ["'10.0.0.1'", "'10.0.0.1/8'"], "char(3)": ["'a'", "'abc'"],
+    "oid": ["7", "'4294967290'"], "cidr": ["'10.0.0.1/32'", "'::/0'"], "inet": ["'10.0.0.1'", "'10.0.0.1/8'"], "char(3)": ["'a'", "'abc'"],
     "bpchar": ["'a  '", "'b'"], "numeric(2,2)[]": ["'{0.5,NULL}'", "'{}'"], "numeric[]": ["'{0.25}'", "'{1.5,NULL}'"],
 }  # fmt: skip
 NEW_TYPES = {

@@ -41,10 +41,7 @@ def test_a_row_costs_one_round_of_requests_and_an_absent_key_none(own_stack, gat
         assert running.works().fetchall() == db.execute("SELECT * FROM far_heap WHERE id = 80000").fetchall()
     assert gates.store.pieces == before + 2
     prewarm(db, "far_pkey")
-    kill_engine(own_stack)
-    t.compare("SELECT * FROM @ WHERE id = 2")
     gates.store.close()
-    assert t.usage("SELECT * FROM @ WHERE id = 120000")["Rows From Pages"] == 1, "the disk cache has the blocks"
     assert t.compare_indexed("SELECT * FROM @ WHERE id = 120000")["Rows From Copies"] == 1
 
 

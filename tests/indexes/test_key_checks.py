@@ -172,4 +172,5 @@ def test_repeated_probes_get_a_large_index_built(twins, column):
     twins.create(f"k {column} PRIMARY KEY", "SELECT 2 * i FROM generate_series(1, 101000) AS i")
     with twins.counting() as work:
         assert twins.same(ALL.format(1000)) == 500
-    assert work["queries"] < 300 < work["seeks"]
+    # Each of the 500 duplicates would take a query. One seek can answer many of them, because they ascend.
+    assert work["queries"] < 300 and work["seeks"] > 0

@@ -353,6 +353,8 @@ def test_updates_and_restores_protect_the_tables_of_an_older_release(bare):
             "_lacks_files()": "boolean RETURN false",
             "_has_wrong_generated_values(p_table regclass)": "boolean RETURN false",
             "_note_wrong_generated_values(p_table regclass)": "void LANGUAGE sql AS ''",
+            "_mirror_table(p_table regclass, p_renames jsonb, p_added text[], p_dropped text[], p_is_obsolete boolean, p_has_new_heap boolean,"
+            " p_has_tombstones boolean)": "boolean LANGUAGE sql AS 'SELECT coldfront._mirror_table($1, $2, $3, $4, $5)'",
         }.items():
             db.execute(f"CREATE FUNCTION coldfront.{function} RETURNS {definition}")
             db.execute(f"ALTER EXTENSION coldfront ADD FUNCTION coldfront.{function}")

@@ -86,6 +86,22 @@ def test_a_prewarmed_table_is_read_without_the_store(pg, gates):
         gates.store.open()
 
 
+def test_a_prewarmed_index_finds_its_rows_without_the_store(pg, gates):
+    with pg.connect() as db:
+        db.execute("CREATE TABLE keyed (id int PRIMARY KEY, v text) USING iceberg")
+        db.execute("INSERT INTO keyed SELECT i, md5(i::text) FROM generate_series(1, 70000) AS i")
+        db.execute("SELECT coldfront.drain('keyed')")
+        db.execute("SELECT coldfront.prewarm('keyed_pkey')")
+    pg.kill()
+    gates.store.close()
+    try:
+        pg.start()
+        with pg.connect(options="-c coldfront.force_plan=index") as db:
+            assert db.execute("SELECT v = md5('60000') FROM keyed WHERE id = 60000").fetchall() == [(True,)]
+    finally:
+        gates.store.open()
+
+
 @pytest.mark.parametrize("damage", ["flipped", "truncated", "unreadable"])
 def test_a_damaged_cache_costs_only_requests(pg, damage):
     query, expected = load(pg, damage)

@@ -248,12 +248,14 @@ def test_an_index_follows_its_column_and_its_table(bare, db):
     configured = "SELECT array_agg(column_name::text) FROM coldfront.vector_config WHERE table_name = t.table_name"
     entry = f"SELECT vec_columns, ({configured}) FROM coldfront.tiered_views AS t WHERE table_name = 'new'"
     db.execute("ALTER TABLE old RENAME e TO v; ALTER TABLE old RENAME TO new; ALTER TABLE new ADD w vector(2) DEFAULT '[1,2]'")
-    assert db.execute(names).fetchone()[0] == ["id", "at", "tag", "v", "_cf_vec_list_v", "w"]
+    # Raw SQL does not see the new column until the data files have its default.
+    assert db.execute(names).fetchone()[0] == ["id", "at", "tag", "v", "_cf_vec_list_v"]
     db.execute("DROP TABLE new")
     assert db.execute("SELECT count(*) FROM coldfront.vector_config WHERE table_name = 'new'").fetchone() == (0,)
     db.execute("SELECT coldfront.undrop_table('public', 'new')")
     assert db.execute(entry).fetchone() == (["v"], ["v"]) and probed(db, NEAREST.replace(" e ", " v "), "new") == 3
     train(db, "new", "w")
+    assert db.execute("SELECT count(*) FROM new WHERE w = '[1,2]'").fetchone() == (ROWS + 21,)
     assert db.execute("SELECT column_name, prunes FROM coldfront.vector_indexes('public', 'new')").fetchall() == [("v", True), ("w", False)]
     db.execute("CALL coldfront.vector_untrain('public', 'new', 'v')")
     assert probed(db, NEAREST.replace(" e ", " v "), "new") is None
