@@ -207,6 +207,46 @@ def test_clean_returns_to_the_dump_and_lets_the_former_files_expire(bare, origin
         assert db.execute("SELECT count(*) FROM coldfront.kept_table WHERE expires").fetchone() == (len(TABLES),)
 
 
+@pytest.mark.parametrize("options", [["--exit-on-error"], ["--single-transaction"], ["--jobs=3"]], ids=lambda options: options[0][2:])
+def test_clean_replaces_what_the_columns_use(bare, options):
+    # Each table has a single dependency, because the first object that is dropped would free it from all others.
+    objects = {
+        "state": ("TYPE state AS ENUM ('new', 'paid')", "'paid'", ["wal", "rows", "partitions-wal", "view-wal", "partitioned-rows"]),
+        "size[]": ("TYPE size AS ENUM ('small')", "'{small}'", ["lake"]),
+        "pair": ("TYPE pair AS (a int, b text)", "'(1,a)'", ["wal"]),
+        "positive": ("DOMAIN positive AS int CHECK (VALUE > 0)", "1", ["rows"]),
+        "citext": ("EXTENSION citext", "'Paid'", ["rows"]),
+        "text COLLATE bytewise": ("COLLATION bytewise (locale = 'C')", "'paid'", ["wal"]),
+    }
+    with database(bare.pg, has_extension=True) as db:
+        tables: list[Table] = []
+        for column_type, (definition, value, kinds) in objects.items():
+            db.execute(f"CREATE {definition}")
+            for kind in kinds:
+                tables.append(table := Table("public", f"t{len(tables)}", KINDS[kind]))
+                db.execute(table.create(f"ts date NOT NULL, v {column_type}"))
+                db.execute(f"INSERT INTO {table} VALUES ('2020-05-05', {value}), ('2100-01-01', {value})")
+        make_cold(db, ArchiverOf(bare, db), tables)
+        contents = " UNION ALL ".join(f"SELECT '{table}', ts, v::text FROM {table}" for table in tables) + " ORDER BY 1, 2"
+        before, path = db.execute(contents).fetchall(), dump(bare.pg, "-Fc", database="restored")
+        db.execute("ALTER TYPE state RENAME VALUE 'paid' TO 'settled'")
+
+        assert restore(bare.pg, db, path, "--clean", "--if-exists", *options) == ""
+        assert db.execute(contents).fetchall() == before and sample.errors(db) == []
+        counts = "SELECT count(*), (SELECT count(*) FROM coldfront.kept_table WHERE expires) FROM coldfront.tiered_views"
+        assert db.execute(counts).fetchone() == (len(tables), len(tables))
+
+
+def test_clean_keeps_a_table_that_is_not_in_the_dump_but_uses_its_type(bare):
+    with database(bare.pg, has_extension=True) as db:
+        db.execute("CREATE TYPE state AS ENUM ('new')")
+        path = dump(bare.pg, "-Fc", database="restored")
+        db.execute("CREATE TABLE later USING iceberg AS SELECT 'new'::state AS v; SELECT coldfront.drain('later')")
+        done = client(bare.pg, "pg_restore", "restored", path, "--clean", "--if-exists", check=False)
+        assert "cannot drop type public.state" in done.stderr
+        assert db.execute("SELECT v::text FROM later").fetchall() == [("new",)] and sample.errors(db) == []
+
+
 def test_another_engine_reads_the_restored_table_with_its_layout(bare, original, expected):
     with bare.connect() as db, sql_catalog(bare.pg) as catalog:
         # As during any restore, the table's owner has no privilege on this schema.

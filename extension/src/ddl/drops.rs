@@ -97,7 +97,7 @@ fn targets(statement: Tree) -> Option<(Vec<Object>, bool)> {
 }
 
 /// Looks up one object of a DROP. Returns `None` if the user may not drop it, and `Some(None)` if it does not exist.
-fn find(drop: Tree<pg_sys::DropStmt>, position: usize) -> Option<Option<Object>> {
+pub(super) fn find(drop: Tree<pg_sys::DropStmt>, position: usize) -> Option<Option<Object>> {
     let (kind, name) = (drop.remove_type(), drop.objects().at(position));
     let user = privilege::current_user();
     let owns_schema =

@@ -9,7 +9,7 @@ use pgrx::{
 };
 
 use super::{
-    copy, dump_catalogs, dump_reads, dump_start, guard, part_access,
+    cleaned_tables, copy, dump_catalogs, dump_reads, dump_start, guard, part_access,
     plan::Plan,
     restore::{self, CLEANED, is_restoring},
     syntax,
@@ -241,7 +241,10 @@ fn drop_object(plan: &mut Plan) -> bool {
             CLEANED.set(relation);
             true
         }
-        _ => false,
+        _ => {
+            cleaned_tables::release(drop);
+            false
+        }
     }
 }
 

@@ -6,6 +6,7 @@ mod analyze;
 mod archived_names;
 pub mod base_names;
 mod call;
+mod cleaned_tables;
 mod column_defaults;
 mod copy;
 pub mod copy_cold;

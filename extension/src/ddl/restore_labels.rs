@@ -10,7 +10,7 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::{call::call, plan::Plan, restore, rights, syntax};
+use super::{call::call, cleaned_tables, plan::Plan, rights, syntax};
 use crate::{
     catalog::{installation, real_tables, registry, table::Table},
     error::{Error, OrRaise},
@@ -69,7 +69,7 @@ pub extern "C-unwind" fn after(statement: Tree) {
     if let Some(create) = statement.downcast::<pg_sys::CreateStmt>() {
         let table = syntax::resolve(create.relation());
         if is_heap_table(table) {
-            forget_cleaned_table(table);
+            cleaned_tables::make_way_for(table);
         }
     } else if let Some(alter) = statement.downcast::<pg_sys::AlterTableStmt>() {
         xact::see_last_command();
@@ -80,25 +80,11 @@ pub extern "C-unwind" fn after(statement: Tree) {
         } else if Table::find_as(table, b"p").is_some_and(|it| it.view() == table && it.real_table.is_none())
             && partition::children(table).into_iter().any(is_heap_table)
         {
-            forget_cleaned_table(table);
+            cleaned_tables::make_way_for(table);
         }
     }
 }
 
 fn is_heap_table(relation: pg_sys::Oid) -> bool {
     catalog::relation_kind(relation) == b'r' && !real_tables::is_real_table(relation)
-}
-
-/// A heap table has taken the place of a real table that `--clean` has dropped, so the dump does not refer to its lake.
-fn forget_cleaned_table(table: pg_sys::Oid) {
-    if !restore::is_restoring() {
-        return;
-    }
-    let (schema, name) = catalog::schema_and_name(table);
-    xact::with_snapshot(|| {
-        if registry::entry(|entry| entry.has_name(&schema, &name)).is_some() && installation::check_version().is_ok() {
-            let query = "SELECT coldfront._forget_cleaned_table($2::pg_catalog.name, $3::pg_catalog.name), $1";
-            call::<()>(table, query, &[schema.as_str().into(), name.as_str().into()]);
-        }
-    });
 }
