@@ -146,7 +146,9 @@ def test_a_pass_runs_the_statements_that_it_prints(stack, archiver, table, tmp_p
     logged = len(stack.pg.log.read_text())
     Archiver(stack, tmp_path, "-c%20log_statement%3Dall").run(table)
     executed = functions("\n".join(line for line in stack.pg.log.read_text()[logged:].splitlines() if "LOG:  execute" in line))
-    assert set(executed) - set(printed) == {"_enter_own_session", "_archiver_key", "_try_session_lock", "_note_pass", "_session_unlock"}
+    bookkeeping = {"_enter_own_session", "_archiver_key", "_try_session_lock", "_note_pass", "_session_unlock", "_plan_lists"}
+    precautions = {"_require_space_for_range", "_horizon_of_unseen_snapshots"}
+    assert set(executed) - set(printed) == bookkeeping | precautions
     # The first session begins to wait while the others copy.
     remaining = iter(executed)
     assert all(function in remaining for function in printed if function != "_await_export"), (printed, executed)

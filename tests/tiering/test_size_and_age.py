@@ -295,7 +295,8 @@ def test_rows_of_a_table_that_has_outgrown_the_cache():
         rows = "SELECT i, md5(i::text)::uuid, md5(i || 'b')::uuid, md5(i || 'c')::uuid FROM generate_series(1, 300000) AS i"
         twins = Twins(db, "t").create("id int, a uuid, b uuid, c uuid", rows)
         twins.both("CREATE INDEX ON @ (id); ANALYZE @")
-        lookups = [f"SELECT * FROM @ WHERE id = {key}" for key in range(1, 300_000, 4999)]
+        # The file is older than the index, so its pages have up to 20,000 rows. Each lookup needs another one.
+        lookups = [f"SELECT * FROM @ WHERE id = {key}" for key in range(1, 300_000, 20_011)]
         index_files = files(bare.pg)
         for query in lookups:
             assert twins.usage(query)["Rows From Pages"] == 1
