@@ -51,8 +51,8 @@ pub fn refuse(names: &[Tree<pg_sys::RangeVar>], tables: &[pg_sys::Oid], is_drop:
 /// A test that needs no query. For a partition in a hot tier, it also keeps a cutover from archiving that partition while
 /// the statement waits for its lock.
 fn may_have_been_archived(relation: pg_sys::Oid, is_drop: bool) -> bool {
-    let has_tiers =
-        || registry::entry(|entry| entry.hot().is_some()).is_some() && installation::check_version().is_ok();
+    // An update of the extension drops tables of its own before it has created the functions that this module calls.
+    let has_tiers = || installation::is_current() && registry::entry(|entry| entry.hot().is_some()).is_some();
     let Some(class) = syscache::class(relation) else { return has_tiers() };
     if class.relkind as u8 != b'r' {
         return false;
