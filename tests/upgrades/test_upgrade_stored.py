@@ -418,6 +418,9 @@ def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
             # The older library runs this query, whereas this one leaves the definition until the update.
             second.execute("""CREATE OR REPLACE FUNCTION coldfront._query_for_role(p_role oid, p_query text) RETURNS text LANGUAGE plpgsql
                               AS 'DECLARE v_result text; BEGIN EXECUTE p_query INTO v_result; RETURN v_result; END'""")
+        # The older function takes two arguments less.
+        second.execute("""CREATE FUNCTION coldfront._mirror_table(regclass, jsonb, text[], text[], boolean, boolean, boolean)
+                          RETURNS boolean RETURN coldfront._mirror_table($1, $2, $3, $4, $5)""")
         wait_for_new_links(first, second)
         replicate_ddl(first, second, "newer")
         # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.

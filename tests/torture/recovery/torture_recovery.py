@@ -52,6 +52,9 @@ def resume_service(site: Stack | Bare, db: psycopg.Connection) -> None:
             # The point may lie within an archive pass, which this one completes.
             recovery.archive(site.pg, name)
         recovery.drain(db, name)
+        # ColdFront cannot foresee a reader that logs in as a superuser, so a new column with a default may still be hidden.
+        if db.execute("SELECT coldfront.fill_columns(%s)", [name]).fetchone() != (None,):
+            recovery.run_program(site.pg, "compactor", "run", "--task", "compact", "--table", f"public.{name}")
         found, expected = recovery.iceberg_rows(recovery.iceberg_table(site, name)), recovery.cold_rows(db, name, f"twin.{name}")
         assert found == expected, f"for PyIceberg, {name} has {recovery.difference(found, expected)}"
     compare(db, "after further writes")
