@@ -164,7 +164,8 @@ def test_a_published_table_is_tiered_without_stopping_its_subscriber(bare, main,
     main.execute(f"{PARTITIONED}; {ROWS}; CREATE PUBLICATION p FOR {tables}")
     with database(bare, PARTITIONED) as target, subscribed(bare, main, target) as same:
         told = notices(main, TIER.format(""))
-        assert f"is tiered by {method}" in told and "WARNING" not in told and ("publication p" in told) == (method == "rows")
+        assert f"is tiered by {method}" in told and ("publication p" in told) == (method == "rows")
+        assert told.count("WARNING") == told.count("lose control of the partitions") == (method == "partitions")
         Archiver(bare, tmp_path).run("public.pt")
         assert main.execute("SELECT count(*) FROM coldfront.tiered_views").fetchone() == (1,) and findings(main) == []
         for change in ("UPDATE pt SET v = 'cold' WHERE id = 1", "CALL coldfront.untier_table('pt')", "DELETE FROM pt WHERE id = 2"):
