@@ -140,5 +140,9 @@ def test_a_data_directory_of_0_3_0_is_upgraded(machine):
             assert stored.differences(db, f"kept.{name}") == []
         # The stored role could not maintain these tables, which belong to a superuser.
         db.execute("DROP OWNED BY keeper; DROP ROLE keeper")
+        # The stored partitions end soon after the day of the release. A pass creates those of today.
+        for name in ("events", "unfinished"):
+            db.execute(f"CALL coldfront.archive_now('kept.{name}')")
+            assert stored.differences(db, f"kept.{name}") == []
         assert purchases.errors(db) == []
     assert old.stop() == 0
