@@ -174,3 +174,7 @@ def test_repeated_probes_get_a_large_index_built(twins, column):
         assert twins.same(ALL.format(1000)) == 500
     # Each of the 500 duplicates would take a query. One seek can answer many of them, because they ascend.
     assert work["queries"] < 300 and work["seeks"] > 0
+    # From now on, the index answers all of them.
+    with twins.counting() as work:
+        assert twins.same(ALL.format(3000)) == 1000
+    assert work["queries"] == 0 and work["seeks"] > 0

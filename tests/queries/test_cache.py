@@ -6,6 +6,7 @@ import os
 import random
 import subprocess
 import urllib.request
+from contextlib import contextmanager
 
 import lake
 import pytest
@@ -30,6 +31,18 @@ def load(pg, name, rows=ROWS):
         create(db, "public", name, "id bigint, part int, v text", ["part"])
         fill(db, "public", name, f"SELECT range, range % 4, sha256(range::VARCHAR) FROM range({rows})")
     return f"SELECT sum(id), sum(length(v)) FROM {name}", (rows * (rows - 1) // 2, rows * 64)
+
+
+@contextmanager
+def restarted_without_the_store(pg, gates):
+    """Kills the server, which empties its memory, and starts it again while the store is unreachable."""
+    pg.kill()
+    gates.store.close()
+    try:
+        pg.start()
+        yield
+    finally:
+        gates.store.open()
 
 
 def segments(pg):
@@ -76,14 +89,8 @@ def test_a_prewarmed_table_is_read_without_the_store(pg, gates):
     with pg.connect() as db:
         assert db.execute("SELECT coldfront.prewarm('warmed')").fetchone()[0] > 32 * ROWS
         fails(db, "SELECT coldfront.prewarm('pg_class')", "42809")
-    pg.kill()
-    gates.store.close()
-    try:
-        pg.start()
-        with pg.connect() as db:
-            assert db.execute(query).fetchone() == expected
-    finally:
-        gates.store.open()
+    with restarted_without_the_store(pg, gates), pg.connect() as db:
+        assert db.execute(query).fetchone() == expected
 
 
 def test_a_prewarmed_index_finds_its_rows_without_the_store(pg, gates):
@@ -92,14 +99,8 @@ def test_a_prewarmed_index_finds_its_rows_without_the_store(pg, gates):
         db.execute("INSERT INTO keyed SELECT i, md5(i::text) FROM generate_series(1, 70000) AS i")
         db.execute("SELECT coldfront.drain('keyed')")
         db.execute("SELECT coldfront.prewarm('keyed_pkey')")
-    pg.kill()
-    gates.store.close()
-    try:
-        pg.start()
-        with pg.connect(options="-c coldfront.force_plan=index") as db:
-            assert db.execute("SELECT v = md5('60000') FROM keyed WHERE id = 60000").fetchall() == [(True,)]
-    finally:
-        gates.store.open()
+    with restarted_without_the_store(pg, gates), pg.connect(options="-c coldfront.force_plan=index") as db:
+        assert db.execute("SELECT v = md5('60000') FROM keyed WHERE id = 60000").fetchall() == [(True,)]
 
 
 @pytest.mark.parametrize("damage", ["flipped", "truncated", "unreadable"])

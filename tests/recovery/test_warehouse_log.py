@@ -357,7 +357,9 @@ def test_a_local_directory_is_reported_once_the_server_has_safeguards_that_omit_
         for statement in ["CREATE TABLE t (id int) USING iceberg", tier("by_rows", True), tier("by_rows", False), tier("by_parts", False)]:
             warnings.clear()
             db.execute(statement)
-            assert sum("a standby on another machine will lack the cold rows" in warning for warning in warnings) == 1, statement
+            # Tiering by partitions has a warning of its own.
+            (warning,) = (warning for warning in warnings if "lose control of the partitions" not in warning)
+            assert "a standby on another machine will lack the cold rows" in warning, statement
         assert [severity for severity, *_ in findings(db, "protection")] == ["warning"]
         warnings.clear()
         db.execute("RESET coldfront.warehouse; CREATE TABLE logged (id int) USING iceberg")
