@@ -150,7 +150,10 @@ def main(data: Path, extensions: str) -> None:
         sys.exit(f"demo: DuckDB has found {in_iceberg} of {cold} cold rows")
     if picture := os.environ.get("PICTURE"):
         Path(picture).write_text(out.as_svg())
-    print("\nThe servers are temporary. To explore the table in psql, run `make demo PSQL=1`.")
+    if os.environ.get("PSQL") == "1":
+        print(f"\nThe server is temporary. For another session, run `psql -h {os.environ['PGHOST']} -U postgres`.")
+    else:
+        print("\nThe servers are temporary. To explore the table in psql, run `make demo PSQL=1`.")
     if os.environ["PROFILE"] == "debug":
         print("This is a debug build, which is slower. For real times, add PROFILE=release.")
     print(f"demo: {in_iceberg} rows in the Iceberg table; {totals[0][0] - in_iceberg} hot and {cold} cold rows in the tiered table")

@@ -70,6 +70,7 @@ def test_the_demo_runs_on_its_own_server_and_removes_it(tmp_path):
 
     assert done.returncode == 0, done.stdout + done.stderr
     assert "(0 rows)" in (tmp_path / "settings").read_text()
+    assert "psql -h /tmp/coldfront-demo." in done.stdout and "PSQL=1" not in done.stdout
     lines = done.stdout.splitlines()
     assert len(lines) <= 50 and max(map(len, lines)) <= 100, "the story should fit on two screens"
     # The demo treats 2014-01-02 as today, and keeps 30 days hot.
