@@ -79,6 +79,9 @@ def test_a_backup_in_another_directory_uses_only_its_own_files(bare: Bare) -> No
         assert_pyiceberg_agrees(copy, db, "public.parts")
         for table in TABLES:
             change(db, table, INSERT, *CHANGES)
+        # A background worker may be waiting for the absent standby, and the compactor keeps expired files while its transaction is open.
+        db.execute("ALTER SYSTEM SET synchronous_standby_names = ''")
+        db.execute("SELECT pg_reload_conf()")
         for table in TABLES[1:]:
             maintain(copy, db, f"public.{table}")
         assert_equal_to_heap(db, TABLES)
