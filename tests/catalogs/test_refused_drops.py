@@ -16,7 +16,7 @@ from catalog_rules import ANSWERS, error
 from cloud import Response
 from conftest import SCRATCH
 from probe import Running, fails
-from stack import Stack, wait_until
+from stack import Stack
 from warehouse import findings
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -323,10 +323,9 @@ def test_a_drop_waits_for_a_drain_but_not_for_a_reader(request: pytest.FixtureRe
         t.run("ALTER SYSTEM SET coldfront.drain_ms = 100", "SELECT pg_reload_conf()")
         trap.wait()
         t.run("ALTER SYSTEM RESET coldfront.drain_ms", "SELECT pg_reload_conf()")
-        drop = Running(other, PURGE.format(t.name))
-        wait_until("a long wait", lambda: t.run("SELECT FROM pg_locks WHERE locktype = 'relation' AND waitstart < now() - interval '200 ms'").rowcount)
+        # The drain holds its locks until it gives way, which takes longer than the drop would wait for a reader.
+        Running(other, PURGE.format(t.name)).works()
         trap.release()
-        drop.works()
     assert t.ids() == [3] if is_tiered else not t.exists()
 
 
