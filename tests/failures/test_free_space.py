@@ -84,8 +84,8 @@ def another_application(site):
     assert not errors
 
 
-def tier_in_little_room(site, db, told, digest, sizes):
-    """`sizes` returns the size of the disks and their free space, given what the primary uses."""
+def tier_in_little_room(site, db, told, digest, sizes, floor=None):
+    """`sizes` returns the size of the disks and their free space, given what the primary uses. `floor` replaces the default."""
     standby, standby_disk = site.start_standby()
     size, free = sizes(site.disk.usage.used)
     site.disk.resize(size)
@@ -105,15 +105,16 @@ def tier_in_little_room(site, db, told, digest, sizes):
     with standby.connect() as reader:
         assert reader.execute(DIGEST).fetchone() == digest
     print(f"\ndisk {size / MB:.0f} MB, free at first {free / MB:.0f}, at least {lowest.bytes / MB:.0f}, on the standby {lowest_on_standby.bytes / MB:.0f}")
-    assert lowest.bytes >= site.disk.floor and lowest_on_standby.bytes > 0
+    assert lowest.bytes >= (floor or site.disk.floor) and lowest_on_standby.bytes > 0
     assert value(db, "SELECT cold_rows FROM coldfront.status") > 0.85 * digest[0]
 
 
 def test_a_table_whose_cold_rows_do_not_fit_beside_it(request):
-    with site_of(request) as site:
+    # On so small a disk, max_wal_size exceeds what is kept for a standby, so it is added to the floor, as the manual advises.
+    with site_of(request, **{"coldfront.min_free_space": "64MB"}) as site:
         db, told, digest = load(site, 160_000)
         before = value(db, "SELECT pg_total_relation_size('events')")
-        tier_in_little_room(site, db, told, digest, lambda used: (used + 64 * MB, 64 * MB))
+        tier_in_little_room(site, db, told, digest, lambda used: (used + 114 * MB, 114 * MB), floor=64 * MB)
         assert value(db, "SELECT pg_total_relation_size('events')") < before / 4
         with site.bare.connect() as admin:
             assert value(admin, "SELECT rows_shrunk FROM coldfront.row_pass") > 0
