@@ -276,11 +276,14 @@ def staging(scene: Scene, chance: random.Random, _: Table) -> None:
     shutil.rmtree(source.dir)
 
 
-@action(errors="has never offloaded", weight=3)
-def reclaiming(scene: Scene, _chance: random.Random, _table: Table) -> None:
+@action(weight=3)
+def reclaiming(scene: Scene, _chance: random.Random, table: Table) -> None:
     """The DBA dismisses the servers that check() calls silent. The oldest backup is kept like a yearly one."""
     site, today = scene.site, scene.site.clock.now().date()
     with site.connect() as db:
+        # expire-bucket refuses a database that has never offloaded, and a short life may end before it does so by chance.
+        if not db.execute("SELECT FROM coldfront.buckets").rowcount:
+            offload(db, site.buckets[0], table.name, min_size=OFFLOADED_SIZE)
         for (remedy,) in db.execute("SELECT DISTINCT remedy FROM coldfront.check('1 min') WHERE problem ~ 'has left no list'").fetchall():
             db.execute(remedy)
     yearly, *others = [it.began for it in scene.backups] or [today]
