@@ -1,9 +1,12 @@
-"""Runs TPC-H once on more data than the engine has memory, with default settings.
+"""Runs TPC-H once on more data than the engine has memory, with the default limits.
 
     large.py        BENCH_SCALE=10
 
 DuckDB generates the rows and writes them to the lake directly, which takes about 3 GB at scale factor 10. It then runs
 each query too, without the engine's memory limit, and every result must match.
+
+Automatic maintenance is off, because DuckDB does not retry a commit that a compaction has overtaken. The compactor runs once
+after the load instead.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ import tpch  # noqa: E402
 from bulk import peak_mib  # noqa: E402
 from probe import create, engine  # noqa: E402
 from queries import attach  # noqa: E402
+from recovery import run_program  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
 
 SCALE = int(os.environ.get("BENCH_SCALE", 10))
@@ -54,8 +58,9 @@ def timed(connection, query: str) -> tuple[float, list]:
 
 
 def main() -> int:
-    with Stack(LOCAL / "bench" / f"run-{os.getpid()}" / "stack") as stack:
+    with Stack(LOCAL / "bench" / f"run-{os.getpid()}" / "stack", {"coldfront.auto_maintenance": "off"}) as stack:
         load(stack)
+        run_program(stack.pg, "compactor", "run", "--all")
         total, baseline, wrong = 0.0, 0.0, []
         with stack.connect() as db, attach(stack) as client:
             db.execute("SET search_path = lake; SET statement_timeout = 0")

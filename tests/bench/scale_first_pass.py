@@ -123,7 +123,9 @@ def note_memory(bare: Bare, peaks: dict[str, float]) -> None:
     for process in bare.pg.daemon.process().children(recursive=True):
         try:
             memory = process.memory_info()
-            peaks[process.name()] = max(peaks[process.name()], (memory.rss - memory.shared) / MEGABYTE)
+            # A process that has ended has no memory, and cannot serve as a baseline.
+            if memory.rss:
+                peaks[process.name()] = max(peaks[process.name()], (memory.rss - memory.shared) / MEGABYTE)
         except psutil.NoSuchProcess:
             pass
 
