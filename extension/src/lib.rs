@@ -8,10 +8,9 @@
 //!
 //! | Modules | Responsibility |
 //! |---|---|
-//! | `hooks` | PostgreSQL's hooks and transaction callbacks |
+//! | `hooks`, `legacy` | PostgreSQL's hooks and transaction callbacks; the conversion of earlier releases' tables |
 //! | `sqlfn` | functions called from SQL |
 //! | `ddl`, `worker` | utility statements; background workers |
-//! | `legacy` | the views and functions of earlier releases |
 //! | `table` | the table access method of real tables |
 //! | `fdw`, `rollup` | the callbacks of the foreign data wrapper; rollups |
 //! | `pushdown` | the custom scan that runs an entire query in the engine |

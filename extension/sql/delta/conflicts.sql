@@ -127,6 +127,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: relation % is not on the write path wal, so it has no undrained changes', p_relation
             USING ERRCODE = '55000';
     END IF;
+    PERFORM coldfront._require_converted(v_entry);
     v_table := coldfront._heap_part(v_entry.foreign_table);
     PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(v_foreign);
     PERFORM coldfront._require_lake_owner(v_entry.iceberg_table);
@@ -150,9 +151,7 @@ BEGIN
     END IF;
 
     IF cardinality(v_conflicts) > 0 THEN
-        IF v_table IS NOT NULL THEN
-            v_delta := coldfront._take_undrained(v_table, v_conflicts, NULL);
-        END IF;
+        v_delta := coldfront._take_undrained(v_table, v_conflicts, NULL);
         v_aside := format('%I.%I', v_entry.schema_name,
                           left(v_entry.table_name,
                                CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)
@@ -186,9 +185,7 @@ BEGIN
         PERFORM coldfront._as_owner_with(v_foreign, v_aside::regclass, format('INSERT INTO %s %s', v_aside, v_query));
         PERFORM coldfront._as_owner(v_foreign, format('DELETE FROM %s WHERE abs(%I) = ANY ($1)', v_delta, v_names[1]),
                                     v_conflicts);
-        IF v_table IS NOT NULL THEN
-            PERFORM coldfront._ddl(p_relation, format('DROP TABLE %s', v_delta));
-        END IF;
+        PERFORM coldfront._ddl(p_relation, format('DROP TABLE %s', v_delta));
         v_unknown := coldfront._count_as_owner(v_aside::regclass, format('%s WHERE %I IS NULL', v_aside, v_old_row));
         RAISE WARNING 'coldfront: % committed changes of % were moved to % and are no longer in effect',
             cardinality(v_conflicts), p_relation, v_aside

@@ -83,8 +83,8 @@ CREATE OR REPLACE FUNCTION coldfront._collate(p_type oid, p_collation oid) RETUR
      WHERE oid = p_type;
 $$;
 
--- Returns the columns of a relation after the first p_behind, with the types that they have in the delta of an
--- earlier release. Domains are replaced by their base types, because a tombstone is NULL in every column.
+-- Returns the columns of a relation after the first p_behind, with their base types in place of domains. A table with
+-- those types can hold a tombstone, which is NULL in every column.
 CREATE OR REPLACE FUNCTION coldfront._delta_columns(p_relation regclass, p_behind integer, OUT name name,
                                                     OUT type text, OUT "position" smallint)
     RETURNS SETOF record
@@ -163,7 +163,7 @@ BEGIN
     v_entry := coldfront._registered(p_schema, p_table);
     PERFORM coldfront._refuse_adopted(v_entry);
     PERFORM coldfront._refuse_row_tiers(v_entry, 'use the write path lake') WHERE p_path = 'lake';
-    PERFORM coldfront._use_view(v_entry), coldfront._convert_if_view(v_entry);
+    PERFORM coldfront._use_view(v_entry), coldfront._require_converted(v_entry);
     v_foreign := coldfront._foreign_table(v_entry.foreign_table);
     -- The writers of a real table need not lock its foreign table.
     PERFORM coldfront._lock_relation(coldfront._heap_part(v_entry.foreign_table)), coldfront._lock_relation(v_foreign);
@@ -291,8 +291,6 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._due_drains() RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '5s' AS $$
 BEGIN
-    -- The worker calls this function until no view is left to convert.
-    PERFORM coldfront._convert_restored_views();
     RETURN QUERY
         SELECT format('%I.%I', schema_name, table_name)
           FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta

@@ -138,7 +138,7 @@ CREATE OR REPLACE FUNCTION coldfront._view_of(p_entry coldfront.tiered_views) RE
      WHERE n.nspname = p_entry.schema_name AND c.relname = p_entry.table_name;
 $$;
 
--- Locks the view of a decoupled table against DROP and ALTER TABLE. Everything that uses such a table locks the view
+-- Locks a decoupled table against DROP and ALTER TABLE. Everything that uses such a table takes this lock
 -- before its other locks, so that those statements wait for it instead of deadlocking.
 CREATE OR REPLACE FUNCTION coldfront._use_view(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$

@@ -1,15 +1,4 @@
--- Up to release 0.2.0, a decoupled table was a view over a foreign table with all defaults and constraints. Such views
--- come from an update, from an older dump, and from the definitions that release 0.3.0 saved for undrop_table().
-
--- Lists the views that still select from a foreign table although they may be written.
-CREATE OR REPLACE FUNCTION coldfront._views_left() RETURNS SETOF coldfront.tiered_views
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT v.*
-      FROM coldfront.tiered_views AS v
-      JOIN pg_class AS c ON c.oid = coldfront._view_of(v)
-     WHERE c.relkind = 'v' AND is_writable AND coldfront._base_table(foreign_table) IS NULL
-     ORDER BY schema_name, table_name;
-$$;
+-- The steps of legacy/conversion.sql that only some Iceberg tables need.
 
 -- An update of the extension would make a new table one of its members, which dumps leave out.
 CREATE OR REPLACE FUNCTION coldfront._leave_extension(p_table regclass) RETURNS void
@@ -49,8 +38,8 @@ BEGIN
 END
 $$;
 
--- Gives the view of a writable decoupled table its base table, unless it has one. The foreign table becomes that table,
--- with its OID and its definition, and a new one takes its name. The DDL guards must be suspended.
+-- Gives a view of release 0.2.0 a base table. The foreign table becomes that table, with its OID and its definition, and
+-- a new one takes its name.
 CREATE OR REPLACE FUNCTION coldfront._add_base_table(p_view regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning
     SET default_tablespace = '' AS $$
@@ -58,42 +47,13 @@ DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_view);
     v_name  text := coldfront._cold_name(v_entry.foreign_table);
     v_model text := format('coldfront_base.coldfront_%s', p_view::oid);
-    v_table regclass;
+    v_table regclass := v_name;
     v_cold  regclass;
 BEGIN
-    IF NOT (v_entry.is_iceberg_only AND v_entry.is_writable) THEN
-        RETURN;
-    END IF;
-    PERFORM coldfront._lock_relation(p_view);
-    -- Another session may have converted the view during the wait.
-    IF coldfront._heap_part(v_entry.foreign_table) IS NOT NULL THEN
-        RETURN;
-    END IF;
-    v_table := v_name;
-    IF NOT EXISTS (SELECT FROM pg_rewrite AS r JOIN pg_depend ON (classid, objid) = (r.tableoid, r.oid)
-                    WHERE (ev_class, refobjid) = (p_view, v_table))
-       -- The delta of a real table has two indexes.
-       OR (SELECT count(*) FROM pg_index WHERE indrelid = coldfront._delta(v_entry.foreign_table)) > 1 THEN
-        RAISE EXCEPTION 'coldfront: the view % has lost its table', p_view
-            USING ERRCODE = '55000', HINT = 'Restore it from a complete dump. See coldfront.check().';
-    END IF;
-    PERFORM coldfront._lock_relation(v_table);
-    PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_table)
-      WHERE coldfront._delta(v_entry.foreign_table) IS NOT NULL;
     PERFORM coldfront._ddl(p_view, format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_base', v_table));
-    -- Writes that name the foreign table are redirected only if its columns have the same numbers.
     PERFORM coldfront._ddl(p_view,
-        (SELECT format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront %s; %s', v_name,
-                       string_agg(
-                           CASE WHEN attisdropped THEN format('%I integer', attname)
-                                ELSE format('%I %s %s %s', attname, coldfront._declared_type(v_table, attname),
-                                            coldfront._options_clause(attfdwoptions),
-                                            coldfront._collate(atttypid, attcollation)) END, ', ' ORDER BY attnum),
-                       (SELECT coldfront._options_clause(ftoptions) FROM pg_foreign_table WHERE ftrelid = v_table),
-                       string_agg(format('ALTER FOREIGN TABLE %s DROP %I;', v_name, attname), ' ')
-                           FILTER (WHERE attisdropped))
-           FROM pg_attribute
-          WHERE attrelid = v_table AND attnum > 0));
+        format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)', v_name,
+               coldfront._column_definitions(v_table, NULL), coldfront._foreign_options(v_table)));
     v_cold := v_name;
     PERFORM coldfront._copy_properties(v_table, v_cold), coldfront._copy_statistics_settings(v_table, v_cold);
     PERFORM coldfront._ddl(p_view, format('COMMENT ON FOREIGN TABLE %s IS NULL', v_table));
@@ -113,45 +73,81 @@ BEGIN
         format('ALTER TABLE %s REPLICA IDENTITY FULL, SET ACCESS METHOD iceberg; DROP VIEW %s', v_table, v_model));
     PERFORM coldfront._set_has_cold_rows(v_table);
     IF NOT EXISTS (SELECT FROM coldfront._columns(p_view)) THEN
-        PERFORM coldfront._allow_empty_rows(p_view, v_table);
         PERFORM coldfront._ddl(p_view, format('ALTER TABLE %s DROP %I', v_table, coldfront._filler_column()));
     END IF;
     PERFORM coldfront._replace_delta(v_entry, v_table), coldfront._leave_extension(v_cold);
-    PERFORM coldfront._warn_of_publications(NULL, p_view) WHERE EXISTS (SELECT FROM pg_publication WHERE puballtables);
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._convert_if_view(p_entry coldfront.tiered_views) RETURNS void
+-- Says why a view cannot become a table with the columns of p_source, from which it selects, or returns NULL.
+CREATE OR REPLACE FUNCTION coldfront._reason_for_view(p_view regclass, p_source regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(
+        'it has ' || coldfront._feature_of_view(p_view),
+        (SELECT 'its columns differ from those in the lake'
+          WHERE ARRAY(SELECT name FROM coldfront._columns(p_view) ORDER BY "position")
+                <> ARRAY(SELECT attname FROM pg_attribute
+                          WHERE attrelid = p_source AND attnum > 0 AND NOT attisdropped ORDER BY attnum)),
+        -- A base table would be dropped, and only its defaults, triggers and plain constraints are moved.
+        (SELECT format('its table has row security') FROM pg_class
+          WHERE oid = p_source AND relkind = 'r' AND relrowsecurity),
+        (SELECT min(pg_describe_object(classid, objid, 0)) || ' depends on its table'
+           FROM pg_depend, pg_class AS c
+          WHERE (c.oid, c.relkind) = (p_source, 'r') AND deptype <> 'i'
+            AND (refclassid, refobjid) IN (('pg_class'::regclass, c.oid), ('pg_type'::regclass, c.reltype))
+            AND (classid, objid) NOT IN (
+                    SELECT c.tableoid, c.oid
+                    UNION ALL SELECT tableoid, oid FROM pg_rewrite WHERE ev_class = p_view
+                    UNION ALL SELECT tableoid, oid FROM pg_attrdef WHERE adrelid = p_source
+                    UNION ALL SELECT tableoid, oid FROM pg_trigger WHERE tgrelid = p_source
+                    UNION ALL SELECT tableoid, oid FROM pg_constraint
+                               WHERE conrelid = p_source AND contype IN ('c', 'n', 't'))));
+$$;
+
+-- Registers the base table of a view in its place, under a new name in the same schema. The view stays as it is.
+CREATE OR REPLACE FUNCTION coldfront._register_base_table(p_view regclass, p_reason text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF p_entry.is_iceberg_only THEN
-        PERFORM coldfront._for_owner(coldfront._view_of(p_entry), '_add_base_table')
-          WHERE coldfront._heap_part(p_entry.foreign_table) IS NULL;
-    ELSIF p_entry.foreign_table IN (SELECT foreign_table FROM coldfront._tiered_views_left()) THEN
-        PERFORM coldfront._ddl(coldfront._view_of(p_entry),
-                               format('ALTER TABLE %s SET ACCESS METHOD iceberg', coldfront._view_of(p_entry)));
-    END IF;
-END
-$$;
-
--- Converts the views that a restore has created, once it has ended. coldfront.check() reports those that remain.
-CREATE OR REPLACE FUNCTION coldfront._convert_restored_views() RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
-    v_entry coldfront.tiered_views;
+    v_entry  coldfront.tiered_views := coldfront._entry_of(p_view);
+    v_table  regclass := coldfront._base_table(v_entry.foreign_table);
+    v_name   name := coldfront._unused_name(v_entry.schema_name, (v_entry.table_name || '_table')::name);
+    v_rollup regclass;
+    v        record;
 BEGIN
-    FOR v_entry IN SELECT * FROM coldfront._views_left() LOOP
-        BEGIN
-            PERFORM coldfront._convert_if_view(v_entry) WHERE NOT coldfront._is_being_restored(NULL);
-        EXCEPTION WHEN OTHERS THEN
-            RAISE DEBUG 'coldfront: could not convert the view %: %', v_entry.table_name, SQLERRM;
-        END;
+    -- These roles could not reach the table in its former schema, and must not bypass the view now.
+    PERFORM coldfront._ddl(v_table, format('REVOKE ALL ON %s FROM %s CASCADE', v_table, coldfront._grantee(grantee)))
+       FROM (SELECT DISTINCT grantee FROM pg_class, aclexplode(relacl) WHERE oid = v_table AND grantee <> relowner) AS g
+      WHERE NOT has_schema_privilege(grantee, 'coldfront_base', 'USAGE')
+        AND NOT EXISTS (SELECT FROM pg_class, pg_options_to_table(reloptions)
+                         WHERE oid = p_view AND option_name = 'security_invoker' AND option_value::boolean);
+    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name));
+    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, v_name));
+    UPDATE coldfront.tiered_views SET table_name = v_name WHERE iceberg_table = v_entry.iceberg_table;
+    UPDATE coldfront.time_travel_grant SET relation = v_table WHERE relation = p_view;
+    PERFORM coldfront._name_cold_tables(v_entry.schema_name), coldfront._mirror_row_security(v_table);
+    FOR v IN SELECT s.*, a.attnum, i.sequence IS NOT NULL AS is_identity
+               FROM coldfront._sequences_of(p_view) AS s
+               JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (v_table, s."column")
+               LEFT JOIN coldfront._identities(p_view, v_table) AS i USING (sequence) LOOP
+        UPDATE pg_depend SET (refobjid, refobjsubid) = (v_table, v.attnum)
+         WHERE (classid, objid, refobjid) = ('pg_class'::regclass, v.sequence, p_view);
+        -- With its own default, the view's writers would need a privilege on the sequence. A trigger or a rule for
+        -- INSERT has always needed that default.
+        PERFORM coldfront._ddl(v_table, format('ALTER VIEW %s ALTER %I DROP DEFAULT', p_view, v."column"))
+          WHERE v.is_identity AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = p_view AND tgtype & 4 <> 0)
+            AND NOT EXISTS (SELECT FROM pg_rewrite WHERE (ev_class, ev_type) = (p_view, '3'));
+    END LOOP;
+    PERFORM coldfront._restore_identities(v_table);
+    RAISE WARNING 'coldfront: % stays a view, because %. Its rows are in the table %', p_view, p_reason, v_table
+        USING HINT = 'Name that table in DDL, in calls of ColdFront, and in the functions of the view''s triggers.';
+    -- A rollup cannot track the changes of an ordinary view. Without its registration, it computes all buckets.
+    FOR v_rollup IN WITH RECURSIVE above (rollup) AS (
+                        SELECT rollup FROM coldfront.rollup_view WHERE source = p_view
+                        UNION SELECT r.rollup FROM coldfront.rollup_view AS r JOIN above ON r.source = above.rollup)
+                    TABLE above LOOP
+        PERFORM coldfront._unregister_rollup(v_rollup), coldfront._forget_plans(v_rollup);
+        RAISE WARNING 'coldfront: the rollup % is now an ordinary view', v_rollup
+            USING HINT = format('Create it again on %s.', v_table);
     END LOOP;
 END
-$$;
-
--- Whether a member of the mesh runs a release that knows no real tables.
-CREATE OR REPLACE FUNCTION coldfront._has_older_members() RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM coldfront.mesh_servers WHERE server IS NULL);
 $$;

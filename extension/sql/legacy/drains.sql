@@ -7,18 +7,33 @@ CREATE OR REPLACE FUNCTION coldfront._legacy_drain(p_ref text, p_node integer) R
                                '.', 'coldfront.drained', nullif(p_node, 0)), ':');
 $$;
 
--- Whether the database comes from a backup of 0.2.0 whose undrained rows the original has drained since.
-CREATE OR REPLACE FUNCTION coldfront._lacks_legacy_drain(p_ref text) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN EXISTS (SELECT FROM coldfront.lake_state WHERE iceberg_table = p_ref)
-                     OR NOT EXISTS (SELECT FROM coldfront.tiered_views
-                                     WHERE iceberg_table = p_ref AND coldfront._write_path(foreign_table) = 'wal')
-                THEN false
-                ELSE EXISTS (SELECT FROM coldfront._legacy_drain(p_ref, coldfront._node()) AS d
-                              WHERE d IS NOT NULL
-                                AND NOT EXISTS (SELECT FROM coldfront.joint_commit
-                                                 WHERE iceberg_table = p_ref AND ordinal = 0
-                                                   AND settled_by = d[1]::bigint)) END;
+-- Sets the undrained changes of a table aside if the database comes from a backup of 0.2.0, and its original has drained
+-- them since. Those drains have no stamps, so the commit protocol cannot stop before them.
+CREATE OR REPLACE FUNCTION coldfront._set_drained_rows_aside(p_ref text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v WHERE iceberg_table = p_ref);
+    v_drain text[];
+BEGIN
+    IF coldfront._lake_is_embedded() OR EXISTS (SELECT FROM coldfront.lake_state WHERE iceberg_table = p_ref)
+       OR coldfront._has_changes(coldfront._delta(v_entry.foreign_table)) IS NOT TRUE THEN
+        RETURN;
+    END IF;
+    BEGIN
+        v_drain := coldfront._legacy_drain(p_ref, coldfront._node());
+    EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
+        -- A lost table can be given up only after its conversion.
+        RETURN;
+    END;
+    IF v_drain IS NOT NULL AND NOT EXISTS (SELECT FROM coldfront.joint_commit
+                                            WHERE iceberg_table = p_ref AND ordinal = 0
+                                              AND settled_by = v_drain[1]::bigint) THEN
+        PERFORM coldfront._set_rows_aside(v_entry, 9223372036854775807);
+        RAISE WARNING 'coldfront: set the undrained changes of % aside, because the original of this backup has drained '
+                      'them', coldfront._view_of(v_entry)
+            USING HINT = 'The table has the present rows of the lake. The changes are in a table with _aside_ in its name.';
+    END IF;
+END
 $$;
 
 -- Convert deltas created by release 0.2.0, which used the domains themselves.

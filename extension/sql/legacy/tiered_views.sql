@@ -1,5 +1,5 @@
 -- Converts a tiered table of release 0.2.0, which is a view over its hot table and its foreign table. The view keeps
--- its OID and becomes the parent of the hot table. See pg_catalog/views_to_tables.sql and tiering/tier_tree.sql.
+-- its OID and becomes the parent of the hot table. See legacy/conversion.sql and tiering/tier_tree.sql.
 
 -- The dumps of that release have triggers with these functions, which enforced foreign keys. Until the conversion drops
 -- them, they raise an error.
@@ -12,19 +12,16 @@ CREATE OR REPLACE FUNCTION coldfront._parent_updated() RETURNS trigger
 CREATE OR REPLACE FUNCTION coldfront._refuse_parent_truncate() RETURNS trigger
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_need_parents';
 
-CREATE OR REPLACE FUNCTION coldfront._tiered_views_left() RETURNS SETOF coldfront.tiered_views
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT * FROM coldfront._views_left() WHERE NOT is_iceberg_only;
-$$;
-
 -- Drops those triggers, except on the tables to which a remaining view refers.
 CREATE OR REPLACE FUNCTION coldfront._drop_former_triggers() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._unguarded(tgrelid, format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass))
       FROM pg_trigger JOIN pg_proc AS f ON f.oid = tgfoid
      WHERE f.pronamespace = 'coldfront'::regnamespace AND f.prosrc = 'coldfront_need_parents'
-       AND NOT EXISTS (SELECT FROM coldfront._tiered_views_left() AS v, pg_constraint
-                        WHERE conrelid = coldfront._hot_table(v.schema_name, v.table_name) AND confrelid = tgrelid);
+       AND NOT EXISTS (SELECT FROM coldfront.tiered_views AS v, pg_constraint
+                        WHERE CASE WHEN coldfront._awaits_conversion(v) AND NOT v.is_iceberg_only
+                                   THEN conrelid = coldfront._hot_table(v.schema_name, v.table_name) END
+                          AND confrelid = tgrelid);
 $$;
 
 -- The view did not show the rows of the hot table that lie below the cutoff, and its new bounds do not admit them.

@@ -1,5 +1,6 @@
--- Applies the table definitions that other servers of a mesh have published. See mesh/relations.sql. A view is dropped
--- and created again when its definition changes. A real table is altered in place, because it holds undrained rows.
+-- Applies the table definitions that other servers of a mesh have published. See mesh/relations.sql. The view of a
+-- read-only table is dropped and created again when its definition changes. A real table is altered in place, because
+-- it holds undrained rows.
 
 -- Rejects a write to a tiered table that another server owns. Stored triggers and dumps refer to this name.
 CREATE OR REPLACE FUNCTION coldfront._refuse_away_from_home() RETURNS trigger
@@ -57,7 +58,7 @@ BEGIN
         'CREATE FOREIGN TABLE %1$s (%2$s%3$s) SERVER coldfront OPTIONS (%4$s); ALTER TABLE %1$s OWNER TO %5$I',
         coldfront._cold_name(p_is ->> 'foreign_table'), p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options',
         p_is ->> 'owner'));
-    PERFORM coldfront._create_view(p_is ->> 'foreign_table', p_is) WHERE NOT (p_is ->> 'is_writable')::boolean;
+    PERFORM coldfront._create_view(p_is ->> 'foreign_table', p_is ->> 'query') WHERE NOT (p_is ->> 'is_writable')::boolean;
     IF p_is ? 'home' THEN
         PERFORM coldfront._make_read_only(p_is ->> 'foreign_table',
                                           format('_refuse_away_from_home(%L, %L)', v_view, p_is ->> 'home'));
@@ -221,45 +222,6 @@ BEGIN
 END
 $$;
 
--- Like _follow_real_table, for a view whose base table has stayed. The new foreign table has the definition.
-CREATE OR REPLACE FUNCTION coldfront._follow_base_table(p_is jsonb, p_was jsonb, p_columns jsonb) RETURNS text
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_cold    regclass := coldfront._foreign_table(p_is ->> 'foreign_table');
-    v_table   regclass := coldfront._base_table(p_was ->> 'foreign_table');
-    v_real    jsonb := coldfront._describe_real_table(v_cold);
-    v_trouble text;
-BEGIN
-    v_real['columns'] := jsonb_path_query_array(v_real, '$.columns[*] ? (@.name != $filler)',
-                                                jsonb_build_object('filler', coldfront._filler_column()));
-    PERFORM coldfront._strip_definition(v_cold);
-    -- The table is altered in the schema of its view, to which its owner has access.
-    v_trouble := coldfront._follow_real_table(
-        p_is || jsonb_build_object('table', p_is -> 'foreign_table', 'real', v_real),
-        p_was || jsonb_build_object('schema', 'coldfront_base', 'table', p_was -> 'foreign_table',
-                                    'real', coldfront._describe_real_table(v_table)),
-        p_columns);
-    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s SET SCHEMA coldfront_base', v_table)),
-            coldfront._create_view(p_is ->> 'foreign_table', p_is);
-    RETURN v_trouble;
-END
-$$;
-
--- Creates a writable view and its base table. Only the foreign table can parse the described columns.
-CREATE OR REPLACE FUNCTION coldfront._make_writable_view(p_is jsonb) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_cold  regclass := coldfront._foreign_table(p_is ->> 'foreign_table');
-    v_table regclass :=
-        coldfront._construct_table(p_is ->> 'foreign_table', 'lake', coldfront._column_list_of(v_cold), p_is);
-BEGIN
-    PERFORM coldfront._unguarded(v_table,
-                                 format('ALTER TABLE %s %s', v_table, creation)) FROM coldfront._table_parts(v_cold)
-      WHERE name IN (SELECT conname FROM pg_constraint WHERE conrelid = v_cold AND NOT convalidated);
-    PERFORM coldfront._strip_definition(v_cold);
-END
-$$;
-
 -- Grants and revokes privileges on a relation or sequence to match p_grants. Returns the roles that do not exist here.
 CREATE OR REPLACE FUNCTION coldfront._apply_grants(p_relation text, p_grants jsonb) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -357,6 +319,10 @@ DECLARE
     -- These keys can change without re-creating the relation.
     v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,vectors}';
 BEGIN
+    PERFORM coldfront._require_converted(t) FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref;
+    IF (p_is ->> 'is_writable')::boolean AND NOT p_is ? 'real' THEN
+        RAISE EXCEPTION 'it is still a view on a server with an earlier release';
+    END IF;
     PERFORM coldfront._check_described_sequences(p_ref, p_is);
     IF EXISTS (SELECT FROM coldfront.tiered_views AS t
                 WHERE iceberg_table = p_ref AND coldfront._kind(t) = 'by_partitions') THEN
@@ -374,14 +340,10 @@ BEGIN
         IF p_is IS NOT NULL AND NOT EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
             -- The relation would belong to the superuser, as whom its owner's expressions would then run.
             RAISE EXCEPTION 'there is no role %', quote_ident(p_is ->> 'owner');
-        ELSIF p_was ? 'real' AND NOT p_is ? 'real' THEN
-            RAISE EXCEPTION 'it is a table on this server, but a view on another';
-        ELSIF p_is ? 'real' AND NOT p_was ? 'real' THEN
-            PERFORM coldfront._unguarded(coldfront._foreign_table(p_was ->> 'foreign_table'),
-                                         format('SELECT coldfront._convert_view(%L)',
-                                                format('%I.%I', p_was ->> 'schema', p_was ->> 'table')));
+        ELSIF p_was ? 'real' AND p_is ? 'home' THEN
+            RAISE EXCEPTION 'it is an Iceberg table on this server, but a tiered table on another';
         END IF;
-        -- Statements lock the view first.
+        -- Statements lock this relation before the parts.
         PERFORM coldfront._lock_relation(to_regclass(format('%I.%I', schema_name, table_name)))
            FROM coldfront.tiered_views
           WHERE iceberg_table = p_ref;
@@ -389,12 +351,7 @@ BEGIN
         DELETE FROM coldfront.maintenance_config AS c USING coldfront.tiered_views AS v
          WHERE v.iceberg_table = p_ref AND (c.schema_name, c.table_name) = (v.schema_name, v.table_name)
            AND (p_is IS NULL OR coldfront._kind(v) = 'read_only');
-        IF p_was ->> 'write_path' = 'wal' AND NOT p_was ? 'real' THEN
-            PERFORM coldfront._convert_if_view(t) FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref;
-        END IF;
-        -- A base table stays only if it can have undrained rows.
-        v_keeps_table := p_is IS NOT NULL
-                         AND (p_was ? 'real' OR p_is ? 'real' OR p_was ->> 'write_path' = 'wal') IS TRUE;
+        v_keeps_table := (p_was ? 'real' AND p_is ? 'real') IS TRUE;
         PERFORM coldfront._keep_described_sequences(p_is), coldfront._forget_relation(p_ref, v_keeps_table);
         PERFORM coldfront._drop_delta(p_was ->> 'foreign_table', true), coldfront._forget_drains(p_ref)
           WHERE NOT v_keeps_table;
@@ -404,14 +361,11 @@ BEGIN
              WHERE iceberg_table = p_ref AND v_created IS NOT NULL;
         END IF;
         IF p_is ? 'real' THEN
-            v_trouble := coldfront._follow_real_table(p_is, p_was, v_columns);
+            v_trouble := CASE WHEN v_keeps_table THEN coldfront._follow_real_table(p_is, p_was, v_columns)
+                              ELSE coldfront._follow_real_table(p_is, NULL, NULL) END;
             -- Neither a new table nor one that was on the path "lake" has rows to drain first.
             PERFORM coldfront._mark_write_path(p_is ->> 'foreign_table', 'lake')
-              WHERE coalesce(p_was, p_is) ->> 'write_path' = 'lake';
-        ELSIF v_keeps_table THEN
-            v_trouble := coldfront._follow_base_table(p_is, p_was, v_columns);
-        ELSIF (p_is ->> 'is_writable')::boolean THEN
-            PERFORM coldfront._make_writable_view(p_is);
+              WHERE CASE WHEN v_keeps_table THEN p_was ELSE p_is END ->> 'write_path' = 'lake';
         END IF;
     END IF;
     IF p_is IS NOT NULL THEN

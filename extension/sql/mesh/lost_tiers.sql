@@ -38,6 +38,11 @@ BEGIN
                   HINT = 'If that server is permanently lost, remove it with coldfront.mesh_leave() first.';
     END IF;
     PERFORM coldfront._lock_relation(v_view::regclass);
+    IF coldfront._feature_of_view(v_view::regclass) IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot take over % because it has %',
+            v_view, coldfront._feature_of_view(v_view::regclass)
+            USING ERRCODE = '0A000', HINT = 'The view becomes a table, so remove that first.';
+    END IF;
     PERFORM coldfront._unguarded(v_view::regclass,
                                  'DROP TRIGGER read_only ON ' || coldfront._cold_name(v_entry.foreign_table));
     PERFORM coldfront._ddl(v_view::regclass, format('COMMENT ON VIEW %s IS NULL', v_view));
@@ -47,8 +52,8 @@ BEGIN
      WHERE iceberg_table = v_entry.iceberg_table;
     UPDATE coldfront.tiered_views SET is_writable = true WHERE iceberg_table = v_entry.iceberg_table;
     -- The cutoff is removed and no row is deleted, because rows beyond it may be the only copy of the lost hot rows.
-    PERFORM coldfront._construct_table(v_entry.foreign_table, 'lake', coldfront._column_list_of(v_view::regclass),
-                                       '{"replaces": true}');
+    PERFORM coldfront._view_to_table(v_view::regclass, v_view::regclass);
+    PERFORM coldfront._construct_table(v_entry.foreign_table, 'lake');
     RAISE NOTICE 'coldfront: % is now an Iceberg table with the cold rows of the former server %',
         v_view, v_known.description ->> 'home'
         USING HINT = 'Add its defaults, constraints and write privileges again. '

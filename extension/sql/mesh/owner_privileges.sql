@@ -8,7 +8,7 @@ CREATE OR REPLACE FUNCTION coldfront._lacking_for_definition(p_ref text) RETURNS
     WITH relations AS (
         SELECT c.oid, c.relowner::regrole AS owner, c.relnamespace
           FROM coldfront.tiered_views AS v
-          JOIN pg_class AS c ON c.oid IN (coldfront._view_of(v), coldfront._base_table(v.foreign_table))
+          JOIN pg_class AS c ON c.oid = coldfront._view_of(v)
          WHERE v.iceberg_table = p_ref),
     parts (class, object) AS (
         SELECT 'pg_class'::regclass::oid, oid FROM relations

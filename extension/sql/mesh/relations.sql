@@ -39,7 +39,7 @@ CREATE OR REPLACE FUNCTION coldfront._sharing_obstacle(p_table regclass) RETURNS
      ORDER BY 1 LIMIT 1;
 $$;
 
--- Returns NULL for a view.
+-- Returns NULL for the view of a read-only table.
 CREATE OR REPLACE FUNCTION coldfront._describe_real_table(p_table regclass) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
@@ -84,8 +84,7 @@ BEGIN
 END
 $$;
 
--- Returns the definition of a relation, or NULL if it does not exist. A view and its base table are described as a view
--- over a foreign table with all defaults and constraints, which release 0.2.0 can apply too.
+-- Returns the definition of a relation, or NULL if it does not exist.
 CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     -- pg_get_viewdef() keeps its lock on the foreign table but not on the view, which everyone else locks first.
@@ -98,14 +97,14 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
                'table_uuid', t.table_uuid, 'write_path', coldfront._write_path(t.foreign_table),
                'tokens', (SELECT to_jsonb(k.tokens) FROM coldfront.lake_token AS k WHERE k.iceberg_table = p_ref),
                'owner', pg_get_userbyid(v.relowner), 'grants', coldfront._grants(v.oid),
-               'query', replace(pg_get_viewdef(v.oid), E'\n   FROM ' || source, E'\n   FROM ' || f.ftrelid::regclass),
+               'query', pg_get_viewdef(v.oid),
                'options', coldfront._foreign_options(f.ftrelid),
-               'columns', coldfront._column_definitions(f.ftrelid, source),
+               'columns', coldfront._column_definitions(f.ftrelid, f.ftrelid),
                'checks', (SELECT string_agg(format(', CONSTRAINT %I %s', n.conname,
                                                    coldfront._constraint_definition(n.oid)), ''
                                             ORDER BY n.conname)
                             FROM pg_constraint AS n
-                           WHERE n.conrelid = source AND n.contype = 'c'),
+                           WHERE n.conrelid = f.ftrelid AND n.contype = 'c'),
                'defaults', (SELECT jsonb_object_agg(a.attname, coldfront._expression_text(d.adbin, d.adrelid))
                               FROM pg_attrdef AS d
                               JOIN pg_attribute AS a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
@@ -118,8 +117,7 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
                                                    'real', coldfront._describe_real_table(v.oid)))
       FROM coldfront.tiered_views AS t
       JOIN pg_foreign_table AS f ON f.ftrelid = (coldfront._table(t)).foreign_table
-      JOIN pg_class AS v ON v.oid = to_regclass(format('%I.%I', t.schema_name, t.table_name)),
-           coldfront._view_source(t.foreign_table) AS source
+      JOIN pg_class AS v ON v.oid = to_regclass(format('%I.%I', t.schema_name, t.table_name))
      WHERE t.iceberg_table = p_ref AND coldfront._kind(t) <> 'by_partitions'
     UNION ALL
     SELECT coldfront._describe_cold_rows(t) FROM coldfront.tiered_views AS t
@@ -193,7 +191,9 @@ DECLARE
     v_trouble     text;
     v_version     bigint;
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') THEN
+    IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news')
+       OR EXISTS (SELECT FROM coldfront.tiered_views AS t
+                   WHERE iceberg_table = p_ref AND coldfront._awaits_conversion(t)) THEN
         RETURN;
     END IF;
     SELECT description, trouble, version INTO v_known, v_trouble, v_version FROM coldfront.mesh_relations

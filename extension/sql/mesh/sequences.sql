@@ -8,8 +8,7 @@ BEGIN
     RETURN (SELECT jsonb_agg(jsonb_build_object('schema', n.nspname, 'name', c.relname,
                                                 'column', s."column", 'type', format_type(q.seqtypid, NULL),
                                                 'grants', coldfront._grants(s.sequence))
-                             || CASE WHEN coldfront._is_identity(s.sequence) THEN '{"is_identity": true}'
-                                     ELSE '{}' END::jsonb ORDER BY s."column", c.relname)
+                             ORDER BY s."column", c.relname)
               FROM coldfront._sequences_of(p_relation) AS s
               JOIN pg_sequence AS q ON q.seqrelid = s.sequence
               JOIN pg_class AS c ON c.oid = s.sequence
@@ -74,13 +73,9 @@ DECLARE
     v_name    text;
     v_missing text[];
 BEGIN
-    PERFORM coldfront._hand_over_sequences(v_view);
     FOR v_is IN SELECT s FROM jsonb_array_elements(nullif(p_is -> 'sequences', 'null')) AS s
                  WHERE NOT v_now @> jsonb_build_array(s) LOOP
         v_name := format('%I.%I', v_is ->> 'schema', v_is ->> 'name');
-        IF v_is ? 'is_identity' THEN
-            PERFORM coldfront._mark_identity(v_name::regclass);
-        END IF;
         v_missing := v_missing || coldfront._apply_grants(v_name, v_is -> 'grants');
         PERFORM coldfront._ddl(v_view, format('ALTER SEQUENCE %s OWNED BY NONE', v_name));
         PERFORM coldfront._ddl(v_view,

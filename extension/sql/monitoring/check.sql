@@ -303,9 +303,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_publications() RETURNS TABLE (severi
         ON r.prrelid = to_regclass(quote_ident(v.schema_name) || '.' || quote_ident(v.hot_table))
       JOIN pg_publication AS p ON p.oid = r.prpubid
     UNION ALL
-    SELECT 'error', * FROM coldfront._split_publications(NULL, NULL)
-    UNION ALL
-    SELECT 'warning', * FROM coldfront._publication_problems(NULL, NULL);
+    SELECT 'error', * FROM coldfront._split_publications(NULL, NULL);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_replication() RETURNS TABLE (severity text, problem text, remedy text)

@@ -58,9 +58,7 @@ CREATE OR REPLACE FUNCTION coldfront._missing_grants() RETURNS TABLE (problem te
     parts (relation, part) AS (
         SELECT relation, relation FROM managed
         UNION
-        SELECT relation, unnest(coldfront._relation_tree(relation)) FROM managed
-        UNION
-        SELECT coldfront._view_of(v), coldfront._base_table(foreign_table) FROM coldfront.tiered_views AS v),
+        SELECT relation, unnest(coldfront._relation_tree(relation)) FROM managed),
     needs (relation, role, class, object) AS (
         SELECT relation, c.relowner, o.*
           FROM parts JOIN pg_class AS c ON c.oid = part, coldfront._evaluated_objects(part) AS o
@@ -86,19 +84,7 @@ CREATE OR REPLACE FUNCTION coldfront._missing_grants() RETURNS TABLE (problem te
      ORDER BY 1;
 $$;
 
--- Lists the identity sequences of views that everyone may use.
-CREATE OR REPLACE FUNCTION coldfront._open_identities() RETURNS TABLE (sequence regclass)
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT s.sequence
-      FROM coldfront.tiered_views AS v, coldfront._sequences_of(coldfront._view_of(v)) AS s
-     WHERE coldfront._is_identity(s.sequence) AND has_sequence_privilege('public', s.sequence, 'USAGE');
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._check_privileges() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'error', problem, remedy FROM coldfront._missing_grants()
-    UNION ALL
-    SELECT 'warning', format('every role can read and advance the identity sequence %s', sequence),
-           format('REVOKE USAGE ON SEQUENCE %s FROM PUBLIC;', sequence)
-      FROM coldfront._open_identities();
+    SELECT 'error', problem, remedy FROM coldfront._missing_grants();
 $$;

@@ -183,12 +183,12 @@ CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text
       FROM coldfront.tiered_views AS e
      WHERE to_regclass(format('%I.%I', e.schema_name, e.table_name)) IS NOT NULL
        AND (coldfront._table(e)).foreign_table IS NOT NULL
-       AND NOT coldfront._is_real(coldfront._view_of(e)) AND coldfront._kind(e) <> 'by_partitions'
+       AND coldfront._kind(e) = 'read_only'
        AND NOT EXISTS (SELECT FROM pg_rewrite AS r
                          JOIN pg_depend AS d
                            ON (d.classid, d.objid, d.refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
                         WHERE r.ev_class = format('%I.%I', e.schema_name, e.table_name)::regclass
-                          AND d.refobjid = coldfront._view_source(e.foreign_table))
+                          AND d.refobjid = (coldfront._table(e)).foreign_table)
      ORDER BY e.schema_name, e.table_name;
 $$;
 
@@ -202,9 +202,9 @@ DECLARE
 BEGIN
     RETURN QUERY SELECT * FROM coldfront._check_views();
     RETURN QUERY
-        SELECT 'error', format('tiered table %s is still a view of an earlier release, so it cannot be changed', t),
-               format('ALTER TABLE %s SET ACCESS METHOD iceberg;', t)
-          FROM coldfront._tiered_views_left() AS v, coldfront._view_of(v) AS t;
+        SELECT 'error', format('table %I.%I of an earlier release has not been converted yet', schema_name, table_name),
+               'CALL coldfront.convert_older_tables();'
+          FROM coldfront.tiered_views AS v WHERE coldfront._awaits_conversion(v);
     IF p_wait IS NOT NULL THEN
         RETURN QUERY SELECT * FROM coldfront._check_lake_tables(p_wait);
     END IF;

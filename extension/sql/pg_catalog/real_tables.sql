@@ -76,36 +76,6 @@ CREATE OR REPLACE FUNCTION coldfront._mirror_row_security(p_table regclass) RETU
        AND (p.relrowsecurity <> t.relrowsecurity OR p.relkind = 'f' AND p.relforcerowsecurity <> is_forced);
 $$;
 
--- Returns the base table, which now has the name of the view.
-CREATE OR REPLACE FUNCTION coldfront._expose_base_table(p_view regclass) RETURNS oid
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_entry coldfront.tiered_views := coldfront._entry_of(p_view);
-    v_table regclass := coldfront._base_table(v_entry.foreign_table);
-    v_item  record;
-BEGIN
-    PERFORM coldfront._agree_on_names(p_view);
-    -- The view must not keep the statement from dropping a column or changing its type. It gets a new query afterward.
-    DELETE FROM pg_depend USING pg_rewrite AS r
-     WHERE (classid, objid, refclassid, refobjid) = (r.tableoid, r.oid, 'pg_class'::regclass, v_table)
-       AND (r.ev_class, r.rulename) = (p_view, '_RETURN');
-    PERFORM coldfront._ddl(v_table, format('ALTER VIEW %s RENAME TO %I',
-                                           p_view, coldfront._aside_name(v_entry.schema_name, v_entry.table_name)));
-    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name));
-    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, v_entry.table_name));
-    FOR v_item IN SELECT s.*, a.attnum, i.sequence IS NOT NULL AS is_identity
-                    FROM coldfront._sequences_of(p_view) AS s
-                    LEFT JOIN coldfront._identities(p_view, v_table) AS i USING (sequence)
-                    JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (v_table, s."column") LOOP
-        PERFORM coldfront._ddl(v_table, format('ALTER VIEW %s ALTER %I DROP DEFAULT', p_view, v_item."column"));
-        UPDATE pg_depend SET (refobjid, refobjsubid) = (v_table, v_item.attnum)
-         WHERE (classid, objid, refobjid) = ('pg_class'::regclass, v_item.sequence, p_view);
-        PERFORM coldfront._serial_to_identity(v_table, v_item."column", v_item.sequence) WHERE v_item.is_identity;
-    END LOOP;
-    RETURN v_table;
-END
-$$;
-
 -- Gives a new real table the storage parameter that every real table has. It can change no other relation.
 CREATE OR REPLACE FUNCTION coldfront._set_has_cold_rows(p_table regclass) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

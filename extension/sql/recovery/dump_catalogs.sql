@@ -3,23 +3,16 @@
 -- not appear. extension/src/ddl/dump_catalogs.rs calls these functions as a superuser, for the role p_user.
 -- See docs/internals/dumps.md.
 
--- Whether a view has nothing that a table of its name could not have. p_source is the relation from which it selects.
-CREATE OR REPLACE FUNCTION coldfront._is_plain_view(p_view regclass, p_source regclass) RETURNS boolean
+-- Whether the view of a read-only table has nothing that a table of its name could not have.
+CREATE OR REPLACE FUNCTION coldfront._is_plain_view(p_view regclass, p_cold regclass) RETURNS boolean
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT NOT (EXISTS (SELECT FROM pg_class WHERE oid = p_view AND reloptions <> '{}')
-                OR EXISTS (SELECT FROM coldfront._column_renames(p_view, p_source))
-                OR EXISTS (SELECT FROM pg_rewrite
-                            WHERE ev_class IN (p_view, p_source) AND rulename NOT IN ('_RETURN', 'empty_rows'))
+                OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class IN (p_view, p_cold) AND rulename <> '_RETURN')
                 OR EXISTS (SELECT FROM pg_trigger JOIN pg_proc AS f ON f.oid = tgfoid
-                            WHERE tgrelid IN (p_view, p_source) AND f.pronamespace <> 'coldfront'::regnamespace)
-                OR EXISTS (SELECT FROM pg_index WHERE indrelid = p_source)
-                OR EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = p_source)
-                OR EXISTS (SELECT FROM pg_constraint
-                            WHERE conrelid = p_source AND obj_description(oid, 'pg_constraint') IS NOT NULL)
-                OR EXISTS (SELECT FROM pg_publication_rel WHERE prrelid = p_source)
-                -- The expression of a generated column refers to columns by their numbers, which must be the view's.
-                OR (SELECT bool_or(attisdropped) AND bool_or(attgenerated <> '') FROM pg_attribute
-                     WHERE attrelid = p_source));
+                            WHERE tgrelid IN (p_view, p_cold) AND f.pronamespace <> 'coldfront'::regnamespace)
+                OR EXISTS (SELECT name FROM coldfront._columns(p_view)
+                           EXCEPT SELECT name FROM coldfront._columns(p_cold))
+                OR EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = p_cold));
 $$;
 
 -- Whether another view or a function uses a part of a table, which a dump then has to create. A partial dump of
@@ -46,12 +39,9 @@ CREATE OR REPLACE FUNCTION coldfront._dump_form(p_entry coldfront.tiered_views, 
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE
                WHEN NOT nullif(setting, 'auto')::boolean OR c.oid IS NULL OR t.foreign_table IS NULL THEN 'reference'
-               WHEN coldfront._has_used_parts(c.oid, ARRAY[t.foreign_table,
-                                                           CASE c.relkind WHEN 'v' THEN t.real_table END]::oid[])
-                   THEN 'parts'
+               WHEN coldfront._has_used_parts(c.oid, ARRAY[t.foreign_table]::oid[]) THEN 'parts'
                WHEN c.relkind <> 'v' AND t.real_table IS NOT NULL THEN 'table'
-               WHEN c.relkind = 'v' AND t.kind IN ('decoupled', 'read_only')
-                    AND coldfront._is_plain_view(c.oid, coalesce(t.real_table, t.foreign_table)) THEN 'table'
+               WHEN t.kind = 'read_only' AND coldfront._is_plain_view(c.oid, t.foreign_table) THEN 'table'
                ELSE 'parts'
            END
       FROM current_setting('coldfront.dump_cold_rows') AS setting, coldfront._table(p_entry) AS t
@@ -63,8 +53,7 @@ CREATE OR REPLACE FUNCTION coldfront._tables_in_dump(p_user oid)
     RETURNS TABLE (entry coldfront.tiered_views, relation oid, is_view boolean, source oid, parts oid[])
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT v, c.oid, c.relkind = 'v', coalesce(t.real_table, t.foreign_table)::oid,
-           array_remove(ARRAY[t.foreign_table, coldfront._delta(v.foreign_table),
-                              coldfront._base_table(v.foreign_table)]::oid[], NULL)
+           array_remove(ARRAY[t.foreign_table, coldfront._delta(v.foreign_table)]::oid[], NULL)
       FROM coldfront.tiered_views AS v, coldfront._table(v) AS t, pg_class AS c
      WHERE c.oid = coldfront._view_of(v) AND coldfront._dump_form(v, p_user) = 'table';
 $$;
@@ -138,7 +127,7 @@ CREATE OR REPLACE FUNCTION coldfront._dumped_labels(p_user oid) RETURNS TABLE (r
     SELECT l.oid, jsonb_strip_nulls(
                jsonb_build_object(
                    'kind', CASE t.kind WHEN 'read_only' THEN 'decoupled' ELSE t.kind END,
-                   'is_view', nullif(d.is_view, false), 'hot_table', (d.entry).hot_table,
+                   'hot_table', (d.entry).hot_table,
                    'write_path', nullif(t.write_path, 'wal'),
                    'time_column', coalesce(w.partition_column, t.time_column),
                    'cutoff', coalesce(w.cutoff, CASE WHEN t.kind <> 'by_rows' THEN t.cutoff END),
@@ -274,7 +263,7 @@ CREATE OR REPLACE FUNCTION coldfront._relations_for_patterns(p_user oid) RETURNS
      WHERE (d.entry).hot_table IS NOT NULL HAVING count(*) > 0;
 $$;
 
--- Returns the query that replaces a catalog of the columns and rules of views, which appear as tables.
+-- Returns the query that replaces a catalog of the columns and rules of read-only tables, which are views.
 CREATE OR REPLACE FUNCTION coldfront._views_in_dump(p_catalog name, p_user oid) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -339,13 +328,7 @@ BEGIN
                               p_catalog, 'coldfront', array_agg(class::oid), array_agg(object), array_agg(label))
                   FROM (SELECT 'pg_class'::regclass, relation, label::text FROM coldfront._dumped_labels(p_user)
                         UNION ALL
-                        SELECT 'pg_class', relation, label::text FROM coldfront._dumped_rollups(p_user)
-                        UNION ALL
-                        -- See lake/duckdb_names.sql.
-                        SELECT DISTINCT 'pg_extension'::regclass, e.oid,
-                               CASE WHEN f.is_typed THEN 'typed rows' ELSE 'jsonb rows' END
-                          FROM pg_extension AS e, coldfront._row_functions() AS f
-                         WHERE e.extname = 'coldfront' AND f.is_public AND coldfront._owns_schema('duckdb'))
+                        SELECT 'pg_class', relation, label::text FROM coldfront._dumped_rollups(p_user))
                        AS l (class, object, label) HAVING count(*) > 0);
     -- These two hide how a running archive pass captures changes.
     WHEN 'pg_proc' THEN

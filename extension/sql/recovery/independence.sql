@@ -101,7 +101,7 @@ BEGIN
     PERFORM coldfront._refuse_lost(p_entry, 'copy');
     PERFORM coldfront._require_space(NULL, format('copying the cold rows of %s', v_view), 0, bytes, 0, false)
        FROM coldfront._ask_cold_size(p_entry, '10 seconds') WHERE bytes > 0;
-    PERFORM coldfront._convert_if_view(p_entry) WHERE coldfront._kind(p_entry) <> 'read_only';
+    PERFORM coldfront._require_converted(p_entry);
     PERFORM coldfront._lock_relation(coldfront._heap_part(p_entry.foreign_table)),
             coldfront._lock_relation(coldfront._foreign_table(p_entry.foreign_table));
     PERFORM coldfront._invalidate_attempts(p_entry.schema_name, p_entry.table_name);

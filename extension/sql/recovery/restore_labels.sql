@@ -218,7 +218,6 @@ BEGIN
     VALUES (v_entry.iceberg_table, 'label', 0, to_jsonb(coldfront._foreign_table(v_entry.foreign_table)::oid)),
            (v_entry.iceberg_table, 'hot rows', 0, to_jsonb((p_label ->> 'hot_rows')::bigint))
         ON CONFLICT (iceberg_table, step) DO UPDATE SET detail = excluded.detail;
-    PERFORM coldfront._hide_base_table(p_table, NULL) WHERE p_label ? 'is_view' AND p_label ->> 'kind' = 'decoupled';
 END
 $$;
 

@@ -113,27 +113,21 @@ DECLARE
     v_aside text := format('%I.%I', p_entry.schema_name,
                            left(p_entry.table_name, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
     v_table regclass := coldfront._heap_part(p_entry.foreign_table);
-    v_rows  text := format('%s WHERE abs(rowid) < %s', v_delta, p_below);
+    v_rows  regclass;
 BEGIN
-    IF v_delta IS NULL OR p_below IS NULL THEN
+    IF v_table IS NULL OR p_below IS NULL THEN
         RETURN;
     END IF;
     PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(coldfront._wal_table(p_entry.iceberg_table));
-    IF v_table IS NOT NULL THEN
-        v_delta := coldfront._take_earlier_rows(v_table, v_delta, p_below);
-        v_rows := v_delta;
-    END IF;
-    IF coldfront._exists_as_owner(coldfront._view_of(p_entry), v_rows) THEN
-        PERFORM coldfront._copy_aside(p_entry, v_rows, v_aside);
-        PERFORM coldfront._as_owner(coldfront._view_of(p_entry), 'DELETE FROM ' || v_rows);
+    v_rows := coldfront._take_earlier_rows(v_table, v_delta, p_below);
+    IF coldfront._exists_as_owner(coldfront._view_of(p_entry), v_rows::text) THEN
+        PERFORM coldfront._copy_aside(p_entry, v_rows::text, v_aside);
         RAISE NOTICE 'coldfront: moved undrained rows of %.% to %',
             quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_aside
             USING HINT = 'The lake already contains the rows written before this copy was taken. '
                          'Check the table for later rows, then drop it.';
     END IF;
-    IF v_table IS NOT NULL THEN
-        PERFORM coldfront._ddl(v_table, format('DROP TABLE %s', v_delta));
-    END IF;
+    PERFORM coldfront._ddl(v_table, format('DROP TABLE %s', v_rows));
 END
 $$;
 
@@ -191,10 +185,10 @@ CREATE OR REPLACE FUNCTION coldfront._reconcile(p_entry coldfront.tiered_views, 
 DECLARE
     v_ref     text := p_entry.iceberg_table;
     v_name    text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
-    v_legacy  boolean := coldfront._lacks_legacy_drain(v_ref);
     v_found   jsonb;
     v_actions jsonb;
 BEGIN
+    PERFORM coldfront._require_converted(p_entry) WHERE coldfront._heap_part(p_entry.foreign_table) IS NULL;
     BEGIN
         PERFORM coldfront._publish_pending(v_ref);
     EXCEPTION WHEN object_not_in_prerequisite_state OR serialization_failure OR io_error THEN
@@ -204,7 +198,6 @@ BEGIN
         END IF;
     END;
     v_found := coldfront._accept_catalog(v_ref);
-    PERFORM coldfront._set_rows_aside(p_entry, 9223372036854775807) WHERE v_legacy;
     IF coalesce(v_found ->> 'standing', 'current') = 'current' THEN
         RETURN;
     ELSIF v_found ->> 'standing' = 'pending' AND p_keep IS NULL THEN

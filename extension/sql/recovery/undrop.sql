@@ -1,7 +1,7 @@
 -- Saves the definition of a decoupled table when it is dropped, and re-creates the table from it.
 --
 -- The definition is stored as SQL text, so that a dropped table does not keep its schema, types or roles from being
--- dropped. Later tables can take the names of its view, foreign table and sequences. The statements therefore use
+-- dropped. Later tables can take the names of its relations and sequences. The statements therefore use
 -- unique placeholder names, and the objects are renamed once they exist.
 
 -- Returns the statements that give a relation or sequence its owner and privileges, including their grantors.
@@ -116,12 +116,11 @@ BEGIN
 END
 $$;
 
--- Returns the statements that re-create the relations of a decoupled table. p_view is p_real if there is no view.
-CREATE OR REPLACE FUNCTION coldfront._definition_statements(p_view regclass, p_real regclass, p_cold regclass)
-    RETURNS text[]
+-- Returns the statements that re-create the relations of a decoupled table.
+CREATE OR REPLACE FUNCTION coldfront._definition_statements(p_real regclass, p_cold regclass) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_sequences regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(p_view));
+    v_sequences regclass[] := ARRAY(SELECT sequence FROM coldfront._sequences_of(p_real));
     v_object    regclass;
     v_state     record;
     v_all       text[];
@@ -133,21 +132,14 @@ BEGIN
     END LOOP;
     v_all := v_all || format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (%s)', p_cold,
                              coldfront._column_definitions(p_cold, p_cold), coldfront._foreign_options(p_cold))
-             || ARRAY(SELECT format('CREATE TABLE %s (%s) USING heap %s', p_real, coldfront._column_list_of(p_real),
-                                    coldfront._with_clause(p_real)) WHERE p_real IS NOT NULL);
-    IF p_view IS DISTINCT FROM p_real THEN
-        v_all := v_all
-                 || format('CREATE VIEW %s %s AS %s', p_view, coldfront._with_clause(p_view), pg_get_viewdef(p_view))
-                 || ARRAY(SELECT format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', p_view, name, "default")
-                            FROM coldfront._describe_columns(p_view) WHERE "default" IS NOT NULL);
-    END IF;
-    FOREACH v_object IN ARRAY array_remove(v_sequences || ARRAY[p_cold, p_real, nullif(p_view, p_real)::regclass], NULL)
-    LOOP
+             || format('CREATE TABLE %s (%s) USING heap %s', p_real, coldfront._column_list_of(p_real),
+                       coldfront._with_clause(p_real));
+    FOREACH v_object IN ARRAY v_sequences || ARRAY[p_cold, p_real] LOOP
         v_all := v_all || coldfront._attachment_statements(v_object) || coldfront._privilege_statements(v_object);
     END LOOP;
     v_all := v_all || coldfront._real_table_statements(p_real);
-    RETURN v_all || ARRAY(SELECT format('ALTER SEQUENCE %s OWNED BY %s.%I', sequence, p_view, "column")
-                            FROM coldfront._sequences_of(p_view));
+    RETURN v_all || ARRAY(SELECT format('ALTER SEQUENCE %s OWNED BY %s.%I', sequence, p_real, "column")
+                            FROM coldfront._sequences_of(p_real));
 END
 $$;
 
@@ -160,26 +152,25 @@ DECLARE
     v_entry       coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v
                                                JOIN coldfront.kept_table AS k USING (iceberg_table)
                                               WHERE k.table_uuid = p_uuid AND k.definition IS NULL);
-    v_view        regclass := format('%I.%I', v_entry.schema_name, v_entry.table_name);
     v_cold        regclass := coldfront._foreign_table(v_entry.foreign_table);
     v_real        regclass := coldfront._heap_part(v_entry.foreign_table);
     v_placeholder name := 'coldfront_' || md5(gen_random_uuid()::text);
     v_description jsonb := coldfront._describe_relation(v_entry.iceberg_table);
     v_parts       regclass[] :=
-        ARRAY(SELECT sequence FROM coldfront._sequences_of(v_view) UNION ALL SELECT coldfront._named_parts(v_real));
+        ARRAY(SELECT sequence FROM coldfront._sequences_of(v_real) UNION ALL SELECT coldfront._named_parts(v_real));
     v_sequences   jsonb :=
         (SELECT jsonb_object_agg(v_placeholder || oid, relname) FROM pg_class WHERE oid = ANY (v_parts));
     v_statements  text[];
 BEGIN
     BEGIN
         PERFORM coldfront._unguarded(object, format('ALTER TABLE %s RENAME TO %I', object, name))
-           FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder), (v_real, v_placeholder)
+           FROM (VALUES (v_real, v_placeholder::text), (v_cold, v_placeholder)
                  UNION
                  SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name)
           WHERE object IS NOT NULL;
         UPDATE coldfront.tiered_views SET table_name = v_placeholder, foreign_table = v_placeholder
          WHERE iceberg_table = v_entry.iceberg_table;
-        v_statements := coldfront._definition_statements(v_view, v_real, v_cold);
+        v_statements := coldfront._definition_statements(v_real, v_cold);
         -- Undo the renames, so that the messages and event triggers of the drop see the real names.
         RAISE no_data_found;
     EXCEPTION WHEN no_data_found THEN
@@ -189,8 +180,8 @@ BEGIN
                'statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
                'vectors', coldfront._describe_vectors(v_entry), 'created_at', v_entry.created_at,
-               'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_real]),
-               'named_relations', coldfront._list_named_relations(ARRAY[v_view, v_cold, v_real]))
+               'dependencies', coldfront._list_dependencies(ARRAY[v_real, v_cold]),
+               'named_relations', coldfront._list_named_relations(ARRAY[v_real, v_cold]))
      WHERE table_uuid = p_uuid;
 END
 $$;
@@ -374,12 +365,12 @@ BEGIN
                                  || jsonb_build_object('schema_name', p.schema_name, 'table_name', p_name)) AS m
      WHERE m.table_name IS NOT NULL;
     PERFORM coldfront._apply_vectors(p.schema_name, p_name, p.definition -> 'vectors');
-    IF coldfront._heap_part(v_foreign) IS NULL THEN
-        -- Up to release 0.3.0, a view was saved without its base table. This call converts it.
-        PERFORM coldfront.set_write_path(p.schema_name, p_name, p.definition ->> 'write_path');
-    ELSE
-        PERFORM coldfront._construct_table(v_foreign, p.definition ->> 'write_path');
-    END IF;
+    PERFORM coldfront._construct_table(v_foreign, p.definition ->> 'write_path')
+      WHERE coldfront._heap_part(v_foreign) IS NOT NULL;
+    -- An earlier release may have saved a view. Up to 0.3.0, it did so without a base table and its write path.
+    PERFORM coldfront._convert_older_table(p_ref);
+    PERFORM coldfront._switch_write_path(v_foreign, 'wal')
+      WHERE p.definition ->> 'write_path' <> coldfront._write_path(v_foreign);
 EXCEPTION WHEN undefined_object OR undefined_function OR undefined_table OR invalid_schema_name THEN
     RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %',
         quote_ident(p.schema_name), quote_ident(p.table_name), SQLERRM

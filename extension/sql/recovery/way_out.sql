@@ -92,7 +92,6 @@ DECLARE
     v_rows  tid[];
     v_stubs bigint;
 BEGIN
-    -- The view of an earlier release has no real table, and its caller refuses to lose the rows.
     IF v_table IS NULL OR coldfront._has_changes(v_delta) IS NOT TRUE THEN
         RETURN NULL;
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN

@@ -21,7 +21,7 @@ COMMENT ON SCHEMA coldfront IS 'ColdFront: functions and registry';
 CREATE SCHEMA IF NOT EXISTS coldfront_cold;
 COMMENT ON SCHEMA coldfront_cold IS 'ColdFront: foreign tables behind cold relations';
 CREATE SCHEMA IF NOT EXISTS coldfront_base;
-COMMENT ON SCHEMA coldfront_base IS 'ColdFront: real tables behind views';
+COMMENT ON SCHEMA coldfront_base IS 'ColdFront: the tables of older dumps, until they are converted';
 DO $$
 BEGIN
     -- If pg_duckdb is installed, it owns this schema.
@@ -31,12 +31,3 @@ BEGIN
     END IF;
 END
 $$;
-
--- These must not fire while an update replaces the functions that they call.
-DROP EVENT TRIGGER IF EXISTS coldfront_relations;
-DROP EVENT TRIGGER IF EXISTS coldfront_comment;
-DROP EVENT TRIGGER IF EXISTS coldfront_time_travel_drop;
-DROP EVENT TRIGGER IF EXISTS coldfront_rollup_drop;
-DROP EVENT TRIGGER IF EXISTS coldfront_rollup_change;
-DROP EVENT TRIGGER IF EXISTS coldfront_replaced_table;
-DROP EVENT TRIGGER IF EXISTS coldfront_left_out_partition;

@@ -205,16 +205,16 @@ BEGIN
                                        'coldfront.former-fields.' || (f ->> 'id')]
         AND f ->> 'name' = ANY (v_names);
     IF p_writable THEN
-        PERFORM coldfront._construct_table(v_foreign, 'lake', coldfront._column_list(v_columns, v_checks), '{}');
+        PERFORM coldfront._construct_table(v_foreign, 'lake', coldfront._column_list(v_columns, v_checks));
         -- The readers of another program's table expect Iceberg's default, which is to have no delete files.
         PERFORM coldfront._set_lake_property(v_ref, 'coldfront.copy-on-write', 'true')
            FROM coldfront._describe_lake_table(v_ref) AS d
           WHERE NOT d -> 'properties' ?| '{write.delete.mode, write.update.mode, write.merge.mode,
                                            coldfront.copy-on-write, coldfront.history.managed, coldfront.owner}';
     ELSE
-        PERFORM coldfront._create_view(v_foreign, '{}'), coldfront._make_read_only(v_foreign, '_refuse_write()');
+        PERFORM coldfront._create_view(v_foreign, NULL), coldfront._make_read_only(v_foreign, '_refuse_write()');
+        PERFORM coldfront._share_default_privileges(v_foreign);
     END IF;
-    PERFORM coldfront._share_default_privileges(v_foreign);
 END
 $$;
 COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS

@@ -1,5 +1,5 @@
 -- Builds a table. Its registry entry and its foreign table come first, for a new or an existing Iceberg table.
--- _construct_table then adds the real table with its delta, and a view if one is wanted.
+-- _construct_table then adds the real table with its delta. A read-only table gets a view instead.
 
 -- Returns the column list of CREATE TABLE for columns in the format of create_iceberg_table(). p_checks has further
 -- CHECK conditions. If it is NULL, the list has no defaults and constraints at all.
@@ -80,50 +80,46 @@ BEGIN
 END
 $$;
 
--- Creates the view of a registered table. p_view may have the keys "query" and "defaults" of _describe_relation, and
--- "replaces" if the view exists.
-CREATE OR REPLACE FUNCTION coldfront._create_view(p_foreign_table name, p_view jsonb) RETURNS void
+-- Returns the query for the view of a read-only table.
+CREATE OR REPLACE FUNCTION coldfront._view_query(p_schema text, p_table text) RETURNS text
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT (SELECT format('SELECT %s FROM %s', string_agg(quote_ident(name), ', ' ORDER BY "position"), t.foreign_table)
+              FROM coldfront._columns(t.foreign_table))
+      FROM coldfront.tiered_views AS e, coldfront._table(e) AS t
+     WHERE e.schema_name = p_schema AND e.table_name = p_table AND t.kind = 'read_only';
+$$;
+
+-- Creates the view of a read-only table. Without p_query, it shows the whole foreign table.
+CREATE OR REPLACE FUNCTION coldfront._create_view(p_foreign_table name, p_query text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry  coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views v WHERE foreign_table = p_foreign_table);
-    v_view   text := format('%I.%I', v_entry.schema_name, v_entry.table_name);
-    v_source regclass := coldfront._view_source(p_foreign_table);
-    v_query  text := replace(p_view ->> 'query', format('FROM %s;', coldfront._cold_name(p_foreign_table)),
-                             'FROM ' || v_source);
+    v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views v WHERE foreign_table = p_foreign_table);
 BEGIN
-    PERFORM coldfront._unguarded(v_source, format(
-        'CREATE %s VIEW %s AS %s', CASE WHEN p_view ? 'replaces' THEN 'OR REPLACE' END, v_view,
-        coalesce(v_query, coldfront._view_query(v_entry.schema_name, v_entry.table_name))));
-    PERFORM coldfront._allow_empty_rows(v_view::regclass, v_source);
-    -- INSERT uses the defaults of the base table, but UPDATE … SET c = DEFAULT needs them on the view.
-    PERFORM coldfront._unguarded(v_source, format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, key, value))
-       FROM jsonb_each_text(nullif(p_view -> 'defaults', 'null')) WHERE value IS NOT NULL;
+    PERFORM coldfront._unguarded(coldfront._foreign_table(p_foreign_table), format(
+        'CREATE VIEW %I.%I AS %s', v_entry.schema_name, v_entry.table_name,
+        coalesce(p_query, coldfront._view_query(v_entry.schema_name, v_entry.table_name))));
 END
 $$;
 
 -- Gives a registered foreign table its real table. p_columns is the column list of that table, in which names must be
--- qualified, or NULL if a statement has created it already. With p_view, it is put behind that view.
+-- qualified, or NULL if a statement has created it already.
 CREATE OR REPLACE FUNCTION coldfront._construct_table(p_foreign_table name, p_write_path text,
-                                                      p_columns text DEFAULT NULL, p_view jsonb DEFAULT NULL)
+                                                      p_columns text DEFAULT NULL)
     RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v WHERE foreign_table = p_foreign_table);
     v_table regclass;
 BEGIN
+    -- Such a table has no key at first, and a publication of all tables would refuse its updates.
     PERFORM coldfront._unguarded(oid, format(
-                'CREATE TABLE %1$s (%2$s) USING iceberg; ALTER TABLE %1$s OWNER TO %3$s',
-                CASE WHEN p_view IS NULL THEN format('%I.%I', v_entry.schema_name, v_entry.table_name)
-                     ELSE format('coldfront_base.%I', p_foreign_table) END, p_columns, relowner::regrole))
+                'CREATE TABLE %1$I.%2$I (%3$s) USING iceberg; '
+                'ALTER TABLE %1$I.%2$I OWNER TO %4$s, REPLICA IDENTITY FULL',
+                v_entry.schema_name, v_entry.table_name, p_columns, relowner::regrole))
        FROM pg_class WHERE oid = coldfront._foreign_table(p_foreign_table) AND p_columns IS NOT NULL;
     v_table := coalesce(coldfront._base_table(p_foreign_table), coldfront._view_of(v_entry));
     PERFORM coldfront._set_has_cold_rows(v_table), coldfront._create_stubs(v_table);
     PERFORM coldfront._mark_write_path(p_foreign_table, 'lake') WHERE p_write_path = 'lake';
-    -- A publication of all tables needs a replica identity.
-    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s REPLICA IDENTITY FULL', v_table)),
-            coldfront._create_view(p_foreign_table, p_view) WHERE p_view IS NOT NULL;
-    PERFORM coldfront._warn_of_publications(NULL, coldfront._view_of(v_entry))
-      WHERE EXISTS (SELECT FROM pg_publication WHERE puballtables);
     RETURN v_table;
 END
 $$;
@@ -160,25 +156,22 @@ BEGIN
 END
 $$;
 
--- Removes the registry entry, the view and the foreign table of a decoupled table. Its real table is dropped too,
--- unless p_keeps_table is set. The delta and the Iceberg table are left to the caller.
-CREATE OR REPLACE FUNCTION coldfront._dismantle_table(p_entry coldfront.tiered_views, p_keeps_table boolean,
-                                                      p_behavior text DEFAULT 'RESTRICT') RETURNS void
+-- Removes the registry entry and the foreign table of a decoupled table, and the view of a read-only one. A real table
+-- is dropped too, unless p_keeps_table is set. The delta and the Iceberg table are left to the caller.
+CREATE OR REPLACE FUNCTION coldfront._dismantle_table(p_entry coldfront.tiered_views, p_keeps_table boolean)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table regclass := format('%I.%I', p_entry.schema_name, p_entry.table_name);
 BEGIN
+    PERFORM coldfront._require_converted(p_entry);
     -- The DDL guard allows the relations to be dropped once the entry is gone.
     DELETE FROM coldfront.tiered_views WHERE iceberg_table = p_entry.iceberg_table;
     IF (pg_identify_object('pg_class'::regclass, v_table, 0)).type = 'view' THEN
-        PERFORM coldfront._drop_sequence_defaults(coldfront._view_source(p_entry.foreign_table));
-        PERFORM coldfront._ddl(v_table, format('DROP VIEW %s %s', v_table, p_behavior));
-        v_table := coldfront._base_table(p_entry.foreign_table);
+        PERFORM coldfront._ddl(v_table, format('DROP VIEW %s', v_table));
+    ELSIF NOT p_keeps_table THEN
+        PERFORM coldfront._ddl(v_table, format('DROP TABLE %s', v_table));
     END IF;
-    IF v_table IS NOT NULL AND NOT p_keeps_table THEN
-        PERFORM coldfront._ddl(v_table, format('DROP TABLE %s %s', v_table, p_behavior));
-    END IF;
-    PERFORM coldfront._ddl(NULL,
-                           format('DROP FOREIGN TABLE %s %s', coldfront._cold_name(p_entry.foreign_table), p_behavior));
+    PERFORM coldfront._ddl(NULL, format('DROP FOREIGN TABLE %s', coldfront._cold_name(p_entry.foreign_table)));
 END
 $$;

@@ -12,7 +12,7 @@ CREATE OR REPLACE FUNCTION coldfront._table(
 CREATE OR REPLACE FUNCTION coldfront._has_own_rows(p_table regclass) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_own_rows_wrapper';
 
--- Returns decoupled, by_rows, by_partitions, read_only or legacy.
+-- Returns decoupled, by_rows, by_partitions or read_only.
 CREATE OR REPLACE FUNCTION coldfront._kind(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE sql STABLE AS 'SELECT (coldfront._table(p_entry)).kind';
 
@@ -53,10 +53,32 @@ CREATE OR REPLACE FUNCTION coldfront._cold_name(p_name text) RETURNS text
 CREATE OR REPLACE FUNCTION coldfront._foreign_table(p_name text) RETURNS regclass
     LANGUAGE sql STABLE AS 'SELECT coldfront._cold_name(p_name)::pg_catalog.regclass';
 
--- Returns the real table behind the view of a relation, or NULL if there is none. See table/base_tables.sql.
+-- Returns the real table that an earlier release kept behind a view, or NULL. Its dumps and its saved definitions
+-- create such base tables again. See legacy/conversion.sql.
 CREATE OR REPLACE FUNCTION coldfront._base_table(p_foreign_table name) RETURNS regclass
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT to_regclass(format('coldfront_base.%I', p_foreign_table));
+$$;
+
+-- Whether a writable table is still a view of an earlier release.
+CREATE OR REPLACE FUNCTION coldfront._awaits_conversion(p_entry coldfront.tiered_views) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+                    WHERE n.nspname = p_entry.schema_name AND c.relname = p_entry.table_name AND c.relkind = 'v'
+                      AND p_entry.is_writable);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._require_converted(p_entry coldfront.tiered_views) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._awaits_conversion(p_entry) THEN
+        RAISE EXCEPTION 'coldfront: table %.% of an earlier release has not been converted yet',
+            p_entry.schema_name, p_entry.table_name
+            USING ERRCODE = '55000',
+                  HINT = 'Wait for the background worker, '
+                         'or run CALL coldfront.convert_older_tables() when the restore has ended.';
+    END IF;
+END
 $$;
 
 -- Returns the delta of a foreign table, or NULL if it has no real table.

@@ -217,7 +217,8 @@ BEGIN
     PERFORM coldfront.create_iceberg_table(p_schema, p_table, p_columns, p_partition_cols, 'lake');
 END
 $$;
-COMMENT ON FUNCTION coldfront.create_iceberg_table(text, text, jsonb, text[]) IS 'Creates an Iceberg table as a view';
+COMMENT ON FUNCTION coldfront.create_iceberg_table(text, text, jsonb, text[]) IS
+    'Creates an Iceberg table from a list of columns in JSON';
 
 -- This is an overload because privileges, dumps and stored expressions name the signature above.
 CREATE OR REPLACE FUNCTION coldfront.create_iceberg_table(
@@ -237,15 +238,12 @@ BEGIN
     END IF;
     PERFORM coldfront._check_new_relation(p_schema, p_table), coldfront._check_column_definitions(p_columns);
     v_storage := coldfront._create_storage(p_schema, p_table, p_columns, p_partition_cols, NULL);
-    PERFORM coldfront._construct_table(
-                v_storage.foreign_name, p_write_path, coldfront._column_list(p_columns, v_storage.checks),
-                jsonb_build_object('defaults', jsonb_object_agg(c ->> 'name', c ->> 'default')))
-       FROM jsonb_array_elements(p_columns) AS c;
-    PERFORM coldfront._share_default_privileges(v_storage.foreign_name);
+    PERFORM coldfront._construct_table(v_storage.foreign_name, p_write_path,
+                                       coldfront._column_list(p_columns, v_storage.checks));
 END
 $$;
 COMMENT ON FUNCTION coldfront.create_iceberg_table(coldfront.overload_text, text, jsonb, text[], text) IS
-    'Creates an Iceberg table as a view';
+    'Creates an Iceberg table from a list of columns in JSON';
 
 -- Administrators cannot see the type of another role's process.
 CREATE OR REPLACE FUNCTION coldfront._is_locked_by_client(p_relations oid[]) RETURNS boolean
@@ -298,10 +296,9 @@ CREATE OR REPLACE FUNCTION coldfront._purges_at_once() RETURNS boolean
     SELECT coldfront._recovery_window() = '0' AND NOT coldfront._runs_dump() AND coldfront._doubt_of_origin() IS NULL;
 $$;
 
--- With p_cascade, objects that depend on the relation are dropped too. DROP TABLE passes NULL for p_purge, which keeps
--- the files for the recovery window. Those of an adopted table may belong to another program, so they do not expire.
-CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean)
-    RETURNS void
+-- DROP TABLE passes NULL for p_purge, which keeps the files for the recovery window. Those of an adopted table may
+-- belong to another program, so they do not expire.
+CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry    coldfront.tiered_views;
@@ -309,9 +306,7 @@ DECLARE
     v_expires  boolean;
     v_purge    boolean;
     v_kept     text;
-    v_is_view  boolean;
     v_obstacle text;
-    v_behavior text := CASE WHEN p_cascade THEN 'CASCADE' ELSE 'RESTRICT' END;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
@@ -326,7 +321,7 @@ BEGIN
         PERFORM coldfront._drop_for_restore(coldfront._foreign_table(v_entry.foreign_table));
         RETURN;
     END IF;
-    PERFORM coldfront._refuse_adopted(v_entry);
+    PERFORM coldfront._refuse_adopted(v_entry), coldfront._require_converted(v_entry);
     PERFORM coldfront._warn_of_pending_defaults(v_entry) WHERE NOT p_purge;
     IF coldfront._kind(v_entry) = 'by_partitions' THEN
         PERFORM coldfront._untier(v_entry, p_purge, p_may_leave_rows => true);
@@ -340,10 +335,8 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_to_drop(coldfront._view_of(v_entry), real_table, foreign_table)
        FROM coldfront._table(v_entry) WHERE p_purge IS NOT NULL AND current_setting('lock_timeout') = '0';
-    -- The view comes first (see _use_view). The other two locks wait for the compactor, which does not lock the view.
+    -- The table comes first (see _use_view). The other two locks wait for the compactor.
     PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
-    v_is_view := NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(v_entry) AND relkind = 'r');
-    PERFORM coldfront._lock_relation(coldfront._base_table(v_entry.foreign_table));
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     v_expires := p_purge IS NULL AND (coldfront._table(v_entry)).is_adopted IS NOT TRUE;
@@ -358,7 +351,7 @@ BEGIN
      WHERE v_obstacle IS NOT NULL AND v_kept IS NOT NULL AND table_uuid = v_entry.table_uuid;
     -- DROP TABLE goes on to drop a real table itself, together with the other tables that it names.
     IF p_purge IS NULL THEN
-        PERFORM coldfront._dismantle_table(v_entry, NOT v_is_view, v_behavior);
+        PERFORM coldfront._dismantle_table(v_entry, true);
     ELSE
         PERFORM coldfront._dismantle_unused_table(v_entry);
     END IF;
@@ -395,7 +388,7 @@ BEGIN
     IF EXISTS (SELECT FROM coldfront._row_tiered_parts(v_table)) THEN
         PERFORM coldfront._drop_row_tiers(v_table, p_purge);
     ELSE
-        PERFORM coldfront._drop_relation(p_schema, p_table, p_purge, false);
+        PERFORM coldfront._drop_relation(p_schema, p_table, p_purge);
     END IF;
 END
 $$;

@@ -102,13 +102,6 @@ BEGIN
         IF v_column.storage <> v_column.old_storage THEN
             v_changes := v_changes || jsonb_build_object('promote', jsonb_build_object(
                 'name', v_column.name, 'type', coldfront._iceberg_type(v_column.type)));
-            -- Without this mark, a mesh member on release 0.2.0 would cast filters to each file's narrower type.
-            IF coldfront._has_older_members() AND NOT EXISTS (
-                SELECT FROM pg_attribute
-                 WHERE attrelid = p_cold AND attname = v_column.name AND 'widened=true' = ANY (attfdwoptions)) THEN
-                PERFORM coldfront._ddl(p_cold,
-                    format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD widened ''true'')', p_cold, v_column.name));
-            END IF;
         END IF;
     END LOOP;
     PERFORM coldfront._lake_action(p_ref, 'alter_schema', v_changes) WHERE v_changes <> '[]';
@@ -212,26 +205,6 @@ BEGIN
                    WHERE e.schema_name = p_schema AND e.table_name = p_table LOOP
         PERFORM coldfront._ddl(v_item.relation,
                                format('ALTER %s %s OWNER TO %I', v_item.kind, v_item.relation, v_item.owner));
-    END LOOP;
-    PERFORM coldfront._hand_over_sequences(to_regclass(format('%I.%I', p_schema, p_table)));
-END
-$$;
-
--- Transfers a view's sequences to its owner. PostgreSQL does this automatically only for tables.
-CREATE OR REPLACE FUNCTION coldfront._hand_over_sequences(p_relation regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_item  record;
-    v_owner oid := (SELECT relowner FROM pg_class WHERE oid = p_relation);
-BEGIN
-    FOR v_item IN SELECT s.*
-                    FROM coldfront._sequences_of(p_relation) AS s
-                    JOIN pg_class AS c ON c.oid = s.sequence AND c.relowner <> v_owner LOOP
-        PERFORM coldfront._ddl(p_relation, format('ALTER SEQUENCE %s OWNED BY NONE', v_item.sequence));
-        PERFORM coldfront._ddl(p_relation,
-                               format('ALTER SEQUENCE %s OWNER TO %I', v_item.sequence, pg_get_userbyid(v_owner)));
-        PERFORM coldfront._ddl(p_relation,
-            format('ALTER SEQUENCE %s OWNED BY %s.%I', v_item.sequence, p_relation, v_item."column"));
     END LOOP;
 END
 $$;

@@ -51,16 +51,15 @@ BEGIN
 END
 $$;
 
--- Gives the base table and the foreign table of a new view the default privileges that the view has received, because
--- security_invoker needs them there too. The view shows all their rows and columns, and a REVOKE on it reaches them.
+-- Gives the foreign table of a read-only table the default privilege to read that its view has received, because
+-- security_invoker needs it there too. The view shows all its rows and columns, and a REVOKE on the view reaches it.
 CREATE OR REPLACE FUNCTION coldfront._share_default_privileges(p_foreign_table name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._unguarded(part, format('GRANT %s ON %s TO %s', p.privilege, part, coldfront._grantee(p.grantee)))
+    PERFORM coldfront._unguarded(part, format('GRANT SELECT ON %s TO %s', part, coldfront._grantee(p.grantee)))
        FROM coldfront.tiered_views AS v, coldfront._privileges_of(coldfront._view_of(v)) AS p,
-            unnest(ARRAY[coldfront._base_table(p_foreign_table), coldfront._foreign_table(p_foreign_table)]) AS part
-      WHERE v.foreign_table = p_foreign_table AND p.privilege IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
-        AND part IS NOT NULL;
+            coldfront._foreign_table(p_foreign_table) AS part
+      WHERE v.foreign_table = p_foreign_table AND p.privilege = 'SELECT';
 END
 $$;
 

@@ -78,33 +78,6 @@ CREATE OR REPLACE FUNCTION coldfront._split_publications(p_publication name, p_t
      WHERE (p.publication <> p_publication) IS NOT TRUE;
 $$;
 
--- Lists the publications whose subscribers need the base table of a view. A NULL matches everything.
-CREATE OR REPLACE FUNCTION coldfront._publication_problems(p_publication name, p_table regclass)
-    RETURNS TABLE (problem text, remedy text)
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    WITH wanted AS (
-        SELECT c.oid::regclass AS relation, (coldfront._table(v)).real_table AS base
-          FROM coldfront.tiered_views AS v JOIN pg_namespace AS n ON n.nspname = schema_name
-          JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, table_name)
-         WHERE hot_table IS NULL AND (c.oid <> p_table) IS NOT TRUE)
-    SELECT format('publication %I sends the rows of the view %s under the name %s, which stops subscribers that lack '
-                  'that table', p.pubname, relation, base),
-           format('ALTER TABLE %s SET ACCESS METHOD iceberg;', relation)
-      FROM wanted, pg_publication AS p
-     WHERE base <> relation AND p.puballtables AND (p.pubname <> p_publication) IS NOT TRUE;
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._warn_of_publications(p_publication name, p_table regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v record;
-BEGIN
-    FOR v IN SELECT * FROM coldfront._publication_problems(p_publication, p_table) LOOP
-        RAISE WARNING 'coldfront: %', v.problem USING HINT = format('Run: %s', v.remedy);
-    END LOOP;
-END
-$$;
-
 -- Runs after a statement on a publication, and refuses a fault that is not among those that it had before. If p_known
 -- is NULL, it only warns.
 CREATE OR REPLACE FUNCTION coldfront._check_publication(p_publication name, p_known text[]) RETURNS void
@@ -119,7 +92,6 @@ BEGIN
         END IF;
         RAISE WARNING 'coldfront: %', v.problem USING HINT = v.remedy;
     END LOOP;
-    PERFORM coldfront._warn_of_publications(p_publication, NULL);
 END
 $$;
 

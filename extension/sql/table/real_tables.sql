@@ -196,7 +196,7 @@ CREATE OR REPLACE FUNCTION coldfront._unbind_table(p_table regclass) RETURNS voi
     SELECT coldfront._note_former_lifecycle(schema_name, table_name)
       FROM coldfront._entry_of(p_table)
      WHERE coldfront._is_real(p_table);
-    SELECT coldfront._drop_relation(schema_name, table_name, NULL, false)
+    SELECT coldfront._drop_relation(schema_name, table_name, NULL)
       FROM coldfront._entry_of(p_table)
      WHERE table_name IS NOT NULL;
 $$;

@@ -124,20 +124,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_definition(p_constraint oid, p_for r
      WHERE c.oid = p_for;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._copy_checks(p_from regclass, p_to regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_check record;
-BEGIN
-    FOR v_check IN
-        SELECT oid, conname FROM pg_constraint WHERE conrelid = p_from AND contype = 'c' ORDER BY conname
-    LOOP
-        PERFORM coldfront._ddl(p_from, format('ALTER TABLE %s ADD CONSTRAINT %I %s',
-                                              p_to, v_check.conname, coldfront._check_definition(v_check.oid, p_to)));
-    END LOOP;
-END
-$$;
-
 -- NOT NULL constraints have names from PostgreSQL 18 on. An inherited constraint cannot be renamed.
 CREATE OR REPLACE FUNCTION coldfront._copy_not_null_names(p_from regclass, p_to regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -258,15 +244,4 @@ CREATE OR REPLACE FUNCTION coldfront._describe_columns(p_table regclass)
       FROM pg_attribute
       LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
      WHERE attrelid = p_table AND attnum > 0 AND NOT attisdropped;
-$$;
-
--- Removes the constraints and defaults of a foreign table. The planner would go on trusting its constraints after the
--- real table has dropped them.
-CREATE OR REPLACE FUNCTION coldfront._strip_definition(p_cold regclass) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(p_cold, removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
-    SELECT coldfront._unguarded(p_cold, format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s',
-                                               p_cold, name, CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
-      FROM coldfront._columns(p_cold)
-     WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
 $$;

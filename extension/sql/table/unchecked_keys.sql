@@ -33,3 +33,9 @@ BEGIN
     END LOOP;
 END
 $$;
+
+-- Gives the source of LIKE the keys, privileges and comments of the relation that it stands for.
+CREATE OR REPLACE FUNCTION coldfront._finish_like_source(p_table regclass, p_source regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._checks_to_keys(p_source), coldfront._copy_properties(p_table, p_source);
+$$;

@@ -68,7 +68,7 @@ BEGIN
     v_config := coldfront._lifecycle(p_schema, p_table);
     v_root := coldfront._hot_table(p_schema, p_table);
     IF EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table) THEN
-        PERFORM coldfront._convert_if_view(coldfront._entry_of(v_name::regclass));
+        PERFORM coldfront._require_converted(coldfront._entry_of(v_name::regclass));
         -- Validate anything that was added to the partitions after the conversion.
         PERFORM coldfront._check_tree(p_schema, p_table, v_root);
         PERFORM coldfront._check_tierable(p_schema, p_table, v_root);
@@ -217,7 +217,7 @@ BEGIN
     IF v_lock_timeout = '0' THEN
         PERFORM set_config('lock_timeout', '100ms', true);
     END IF;
-    PERFORM coldfront._convert_if_view(p_entry);
+    PERFORM coldfront._require_converted(p_entry);
     PERFORM coldfront._lock_to_drop(coldfront._view_of(p_entry), real_table, foreign_table)
        FROM coldfront._table(p_entry) WHERE v_lock_timeout = '0';
     PERFORM coldfront._ddl(v_table, format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name));

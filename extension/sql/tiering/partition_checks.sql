@@ -132,17 +132,6 @@ BEGIN
 END
 $$;
 
--- Describes an object that depends on a relation's row type, which is dropped with the relation.
-CREATE OR REPLACE FUNCTION coldfront._row_type_user(p_rel regclass) RETURNS text
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_describe_object(d.classid, d.objid, d.objsubid)
-      FROM pg_depend d
-      JOIN pg_class c
-        ON c.reltype = d.refobjid OR EXISTS (SELECT FROM pg_type a WHERE a.oid = d.refobjid AND a.typelem = c.reltype)
-     WHERE d.refclassid = 'pg_type'::regclass AND c.oid = p_rel AND d.deptype = 'n' AND d.classid <> 'pg_type'::regclass
-     LIMIT 1;
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._check_config() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -43,7 +43,7 @@ BEGIN
                   HINT = 'Finish it with coldfront-archiver run, '
                          'or abandon it with coldfront-archiver set --enabled false.';
     END IF;
-    PERFORM coldfront._convert_if_view(v_entry);
+    PERFORM coldfront._require_converted(v_entry);
     v_begin := coldfront._next_cold_period(v_entry, v_config, p_from);
     IF v_begin IS NULL AND p_from = '-infinity' THEN
         -- Restoring everything succeeds even if there are no cold rows.

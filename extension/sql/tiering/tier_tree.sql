@@ -211,7 +211,7 @@ BEGIN
     -- The definitions are read while the hot table has the table's name.
     PERFORM coldfront._unguarded(v_table,
                                  format('ALTER TABLE %s RENAME TO %I',
-                                        v_table, coldfront._aside_name(p_entry.schema_name, p_entry.table_name)));
+                                        v_table, 'coldfront_' || v_table::oid));
     PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name));
     v_dependents := (SELECT jsonb_agg(d) FROM coldfront._dependents(v_hot) AS d);
     v_statements := ARRAY(SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,

@@ -6,7 +6,7 @@ use pgrx::pg_sys;
 
 use crate::pg::{catalog, handles::Rel, syscache};
 
-/// The schema of the base tables.
+/// The schema of the *base tables*, the real tables that earlier releases kept behind views. Their dumps still create them.
 pub(super) const BASE_SCHEMA: &str = "coldfront_base";
 
 thread_local! {
@@ -40,7 +40,7 @@ pub fn is_real_table(relation: pg_sys::Oid) -> bool {
     })
 }
 
-/// Whether a relation is the real table behind a view.
+/// Whether a relation is the real table behind a view that awaits its conversion.
 pub fn is_base_table(table: pg_sys::Oid) -> bool {
     is_real_table(table) && catalog::schema_and_name(table).0 == BASE_SCHEMA
 }

@@ -32,7 +32,7 @@ pub struct Entry {
     pub table: String,
     /// Reference of its Iceberg table.
     pub iceberg_table: String,
-    /// Name of its foreign table, its delta and its base table.
+    /// Name of its foreign table and its delta.
     pub foreign_name: String,
     pub(super) hot_table: Option<String>,
     pub(super) is_writable: bool,

@@ -5,13 +5,18 @@
 
 use std::{any::Any, cell::RefCell, collections::BTreeMap, rc::Rc};
 
+use coldfront_core::sqlstate;
 use pgrx::pg_sys::Oid;
 
 use super::{
+    installation,
     real_tables::{BASE_SCHEMA, is_real_table},
     registry::{self, Entry},
 };
-use crate::pg::{catalog, inval, partition};
+use crate::{
+    error::{Error, Result},
+    pg::{catalog, inval, partition},
+};
 
 /// The schemas of the parts that have the name of the foreign table.
 pub const PART_SCHEMAS: [&str; 3] = ["coldfront_cold", "coldfront_delta", BASE_SCHEMA];
@@ -28,16 +33,14 @@ thread_local! {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A real table, which may be behind a view.
+    /// A real table whose rows all belong in the lake.
     Decoupled,
     /// A real table whose heap part is the hot tier. The foreign table has only the cold rows.
     TieredByRows,
-    /// The real table is the cold partition. An unconverted view of an earlier release has none.
+    /// The real table is the cold partition.
     TieredByPartitions,
     /// A view of an Iceberg table that another program or server writes.
     ReadOnly,
-    /// A decoupled table that has no real table yet, such as a view of an earlier release.
-    Legacy,
 }
 
 #[derive(Clone)]
@@ -123,16 +126,37 @@ impl Table {
         let tiers = tiered.into_iter().flat_map(partition::children);
         let real_table = known.into_iter().chain(base).chain([entry.view()]).chain(tiers).find(|t| is_real_table(*t));
         let has_option = |name| foreign_table.and_then(|table| catalog::option(table, name)).is_some();
-        let kind = match real_table {
+        let kind = match () {
             _ if entry.hot_table.is_some() => Kind::TieredByPartitions,
             _ if !entry.is_writable => Kind::ReadOnly,
             _ if has_option("cutoff") => Kind::TieredByRows,
-            Some(_) => Kind::Decoupled,
-            None => Kind::Legacy,
+            _ => Kind::Decoupled,
         };
         // A real table has a delta on both paths.
         let is_on_path_wal = delta.is_some() && !has_option("write_path");
         Self { entry, kind, foreign_table, real_table, delta, is_on_path_wal, derived: Rc::default() }
+    }
+
+    /// Whether this is a writable table that an earlier release has stored as a view. See `sql/legacy/conversion.sql`.
+    pub fn awaits_conversion(&self) -> bool {
+        self.kind != Kind::ReadOnly && catalog::relation_kind(self.view()) == b'v'
+    }
+
+    pub fn require_converted(&self) -> Result<()> {
+        if !self.awaits_conversion() {
+            return Ok(());
+        }
+        installation::check_version()?;
+        Err(Error::refused(
+            sqlstate::NOT_IN_PREREQUISITE_STATE,
+            format!("coldfront: table {} of an earlier release has not been converted yet", self.relation()),
+            "Wait for the background worker, or run CALL coldfront.convert_older_tables() when the restore has ended.",
+        ))
+    }
+
+    /// Like [`Self::require_converted`], but accepts a view over a real table, which PostgreSQL reads and writes by itself.
+    pub fn require_real_table(&self) -> Result<()> {
+        self.real_table.map_or_else(|| self.require_converted(), |_| Ok(()))
     }
 
     /// Returns what a higher layer computes from the description, and keeps it for as long as that is valid.
@@ -162,7 +186,7 @@ impl Table {
     pub fn has_hot_table(&self) -> bool {
         match self.kind {
             Kind::TieredByPartitions => true,
-            Kind::Decoupled | Kind::TieredByRows | Kind::ReadOnly | Kind::Legacy => false,
+            Kind::Decoupled | Kind::TieredByRows | Kind::ReadOnly => false,
         }
     }
 
@@ -170,7 +194,7 @@ impl Table {
     pub fn keeps_hot_rows(&self) -> bool {
         match self.kind {
             Kind::TieredByRows => true,
-            Kind::Decoupled | Kind::TieredByPartitions | Kind::ReadOnly | Kind::Legacy => false,
+            Kind::Decoupled | Kind::TieredByPartitions | Kind::ReadOnly => false,
         }
     }
 

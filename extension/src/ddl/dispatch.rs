@@ -5,12 +5,9 @@ use std::ffi::c_char;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use super::{
-    analyze, copy, current_catalogs, dump, dump_reads, extension_locks, files, former_names, guard, late_locks, like,
-    list_partitions, new_constraints,
-    owner::NewOwner,
-    plan::{Drops, Plan},
-    real_statements, rename, replication, restore_labels, rights, rollups, tiered_tables, triggers, types,
-    using_iceberg, views,
+    analyze, copy, current_catalogs, dump, dump_reads, extension_locks, files, guard, late_locks, like,
+    list_partitions, new_constraints, owner::NewOwner, plan::Plan, real_statements, rename, replication,
+    restore_labels, rights, rollups, tiered_tables, types, using_iceberg, views,
 };
 use crate::{
     catalog::installation,
@@ -35,11 +32,8 @@ pub extern "C-unwind" fn before(
         && plan.verification.is_none()
         && plan.dump_cursor.is_none()
         && plan.owner.is_none()
-        && plan.view.is_none()
-        && plan.to_hide.is_none()
         && plan.renamed.is_none()
         && plan.replication.is_none()
-        && plan.drops.views.is_empty()
         && !plan.is_block
         && !plan.sets_watermark
         && !plan.has_snapshot
@@ -73,16 +67,12 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
         if let Some(owner) = &(*plan).owner {
             owner.propagate();
         }
-        if let Some(pending) = &(*plan).view {
-            pending.complete();
-        }
         if let Some(renamed) = &(*plan).renamed {
             rename::propagate(renamed);
         }
         if let Some(subject) = &(*plan).replication {
             subject.complete();
         }
-        using_iceberg::drop(&(*plan).drops);
         if (*plan).sets_watermark && watermark::must_wait() {
             watermark::await_minimum().or_raise();
         }
@@ -109,16 +99,12 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
         like_sources: Vec::new(),
         domain: None,
         verification: None,
-        copy_cold: None,
         transfer: std::ptr::null_mut(),
         load: std::ptr::null(),
         owner: None,
-        view: None,
         is_done: false,
         renamed: None,
         replication: None,
-        to_hide: None,
-        drops: Drops::default(),
         sets_watermark: false,
         is_block: false,
         has_snapshot: false,
@@ -138,7 +124,6 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
         return plan;
     }
     views::handle(&mut plan);
-    former_names::redirect(&mut plan);
     tiered_tables::redirect(&mut plan);
     let node = plan.utility();
     // The next step would lock the extension's tables one by one.
@@ -177,7 +162,8 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
         using_iceberg::handle(&mut plan);
     } else if let Some(drop) = node.downcast::<pg_sys::DropStmt>() {
         guard::refuse_drop_of_tier(drop);
-        using_iceberg::before_drop(&mut plan);
+    } else if let Some(truncate) = node.downcast::<pg_sys::TruncateStmt>() {
+        truncate.relations().iter().for_each(|name| guard::refuse_for_foreign_table("truncate", name));
     } else if let Some(alter) = node.downcast::<pg_sys::AlterExtensionStmt>() {
         extension_locks::before_update(alter);
     } else if let Some(alter) = node.downcast::<pg_sys::AlterDomainStmt>() {
@@ -196,7 +182,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
         guard::refuse_replace(create);
     } else if let Some(create) = node.downcast::<pg_sys::CreateTrigStmt>() {
         guard::refuse_attached("trigger", create.relation());
-        triggers::refuse_inert(create);
+        guard::refuse_for_foreign_table("create a trigger on", create.relation());
     } else if let Some(create) = node.downcast::<pg_sys::CreatePolicyStmt>() {
         guard::refuse_attached("policy", create.table());
     } else if let Some(create) = node.downcast::<pg_sys::RuleStmt>() {

@@ -4,13 +4,13 @@
 //! before PostgreSQL deletes anything. A wrong prediction raises an error: the guard refuses the drop of a table that was
 //! missed, and [`verify`] rejects a statement that has left a table without its Iceberg table.
 
-use coldfront_core::{quote, sqlstate};
+use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, DropBehavior::DROP_CASCADE, NodeTag as Tag, ObjectType as Kind};
 
 use super::{
     call::call,
     dependencies::{self, Object},
-    held, syntax,
+    syntax,
 };
 use crate::{
     catalog::{
@@ -20,26 +20,22 @@ use crate::{
     },
     engine::copy_guard,
     error::Error,
-    pg::{catalog, config, gate, locks, partition, privilege, tree::Tree, xact},
+    pg::{catalog, config, locks, partition, privilege, tree::Tree, xact},
     txn::joint,
 };
 
 /// Prepares the real tables that a statement is about to drop.
 pub fn prepare(statement: Tree) {
     let Some((roots, cascades)) = targets(statement) else { return };
-    let mut objects = lock_dropped(&roots, cascades);
+    let objects = lock_dropped(&roots, cascades);
     // Without the extension, nothing could restore the tables or remove their files, so the guard refuses.
     if registry::oid().is_none_or(|registry| objects.contains(&Object::relation(registry))) {
         return;
     }
-    if drop_columns_of_views(&objects) {
-        objects = lock_dropped(&roots, cascades);
-    }
     let relations: Vec<_> = objects.into_iter().filter_map(Object::as_relation).collect();
-    // The guard also refuses the drop of a base table, and that of a cold partition without its tiered table.
-    let is_whole = |table| match Table::is_cold_partition(table) {
-        true => partition::parent(table).is_some_and(|parent| relations.contains(&parent)),
-        false => !real_tables::is_base_table(table),
+    // The guard also refuses the drop of a cold partition without its tiered table.
+    let is_whole = |table| {
+        !Table::is_cold_partition(table) || partition::parent(table).is_some_and(|parent| relations.contains(&parent))
     };
     for &relation in &relations {
         if real_tables::is_real_table(relation) && is_whole(relation) {
@@ -87,7 +83,7 @@ fn targets(statement: Tree) -> Option<(Vec<Object>, bool)> {
         })
         .peekable();
     let table = drops.peek().map(|_| syntax::resolve(alter.relation()))?;
-    (catalog::relation_kind(table) != 0 && !real_tables::is_base_table(table)).then_some(())?;
+    (catalog::relation_kind(table) != 0).then_some(())?;
     privilege::owns_relation(table, privilege::current_user()).then(|| locks::relation_xact(table))?;
     let columns = drops.filter_map(|command| catalog::column_number(table, command.column_name()));
     Some((
@@ -152,37 +148,13 @@ fn lock_dropped(roots: &[Object], cascades: bool) -> Vec<Object> {
         if new.is_empty() {
             return objects;
         }
-        // Statements lock a view before its base table, a parent before its partitions, and a table before its delta.
+        // Statements lock a parent before its partitions, and a table before its delta.
         new.sort_by_cached_key(|table| match catalog::schema_and_name(*table).0.as_str() {
             "coldfront_delta" => usize::MAX,
             _ => std::iter::successors(Some(*table), |table| partition::parent(*table)).count(),
         });
-        for table in new {
-            view_of(table).into_iter().chain([table]).for_each(locks::relation_xact);
-        }
+        new.into_iter().for_each(locks::relation_xact);
     }
-}
-
-fn view_of(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    real_tables::is_base_table(table).then(|| Some(Table::find(table)?.view()))?
-}
-
-/// PostgreSQL would drop a view together with a column of its base table, so such columns are dropped beforehand.
-fn drop_columns_of_views(objects: &[Object]) -> bool {
-    let columns = objects.iter().filter(|object| object.column != 0 && !objects.contains(&Object::relation(object.id)));
-    let columns: Vec<_> = columns
-        .filter_map(|object| Some((view_of(object.id)?, object)))
-        .inspect(|(view, _)| held::lock(*view, pg_sys::AccessExclusiveLock))
-        .map(|(view, object)| (view, catalog::schema_and_name(view), catalog::column_name(object.id, object.column)))
-        .collect();
-    for (table, (schema, view), column) in &columns {
-        pgrx::notice!("drop cascades to column {column} of table {schema}.{view}");
-        let [schema, view, column] = [schema, view, column].map(|name| quote::ident(name));
-        let drop = format!("ALTER TABLE {schema}.{view} DROP COLUMN IF EXISTS {column} CASCADE");
-        xact::with_snapshot(|| privilege::as_bootstrap_superuser(|| gate::ddl::run(Some(*table), &drop)));
-    }
-    xact::see_last_command();
-    !columns.is_empty()
 }
 
 /// Removes a table's Iceberg table, foreign table and delta.

@@ -14,7 +14,6 @@ use super::{
     restore::{self, CLEANED, is_restoring},
     syntax,
     tier_roles::{self, Role},
-    views,
 };
 use crate::{
     catalog::{
@@ -23,7 +22,6 @@ use crate::{
     },
     delta::heap_part,
     error::{Error, OrRaise},
-    gucs::dumps::{self, DumpColdRows},
     pg::{catalog, config, handles::OpenRel, privilege, tree::Tree},
     rollup,
 };
@@ -69,9 +67,7 @@ pub fn handle(plan: &mut Plan) -> bool {
         return false;
     }
     restore::delay_first_passes();
-    let only_drops = statement.tag() == NodeTag::T_AlterTableStmt
-        && only_drops_parts(statement.expect_kind())
-        && !alters_view(statement.expect_kind());
+    let only_drops = statement.tag() == NodeTag::T_AlterTableStmt && only_drops_parts(statement.expect_kind());
     if (only_drops && drops_inherited_key(statement.expect_kind())) || drops_tier_of_whole_table(statement) {
         plan.skip();
         return true;
@@ -106,14 +102,8 @@ fn has_no_tables_to_lock(statement: Tree) -> bool {
 
 /// Returns the query for the data of `coldfront.dumped_rows`, if the dump has the parts of tables with their cold rows.
 fn dumped_rows() -> Option<String> {
-    let (tables, has_batches) = match dumps::cold_rows() == DumpColdRows::On {
-        _ if dump_catalogs::shows_heap_tables() => (dump_catalogs::parts_with_rows(), true),
-        is_on if is_on || dump_catalogs::includes_foreign_data() => {
-            ("ARRAY(SELECT foreign_table FROM coldfront.tiered_views)".to_owned(), is_on)
-        }
-        _ => return None,
-    };
-    Some(format!(include_str!("../../sql/query/dumped_rows.sql"), tables = tables, has_batches = has_batches))
+    dump_catalogs::shows_heap_tables()
+        .then(|| format!(include_str!("../../sql/query/dumped_rows.sql"), tables = dump_catalogs::parts_with_rows()))
 }
 
 /// If cold rows were requested, replaces the empty table `coldfront.dumped_rows` in a COPY TO by a query. Dropped
@@ -147,26 +137,18 @@ fn skip_empty_part(plan: &mut Plan) {
 
 /// Makes pg_dump fail instead of writing cold rows in a form that would not restore correctly.
 fn refuse_unrestorable(statement: Tree) {
-    let refuse = |message: &str, hint: &str| Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
     let has_cold_rows = |relation: pg_sys::Oid| {
         catalog::is_cold_schema(relation)
             || (relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") && dumped_rows().is_some())
     };
     if dump_reads::cursor_relations(statement).into_iter().any(|relation| registry::exists() && has_cold_rows(relation))
     {
-        refuse(
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
             "coldfront: cannot dump cold rows as INSERT statements",
             "Run pg_dump without --inserts, --column-inserts and --rows-per-insert.",
-        );
-    }
-    if let Some(copy) = statement.downcast::<pg_sys::CopyStmt>()
-        && dumps::cold_rows() == DumpColdRows::On
-        && syntax::range_vars(copy.query()).into_iter().any(|range| range.schema() == "coldfront_cold")
-    {
-        refuse(
-            "coldfront: cannot dump cold rows twice",
-            "Use either --include-foreign-data or coldfront.dump_cold_rows.",
-        );
+        )
+        .raise();
     }
 }
 
@@ -207,7 +189,7 @@ fn drop_object(plan: &mut Plan) -> bool {
         }
         OBJECT_TABLE | OBJECT_VIEW | OBJECT_FOREIGN_TABLE => {
             let relation = syntax::resolve(name.to_range_var());
-            // Such a dump has the view as a table with all its rows. The Iceberg table of a read-only one is not ours to drop.
+            // A dump has a read-only table as a heap table with all its rows, but its Iceberg table is not ours to drop.
             if drop.remove_type() == OBJECT_TABLE && catalog::relation_kind(relation) == b'v' {
                 let is_released = Table::find(relation).is_some_and(|table| table.kind == Kind::ReadOnly);
                 if is_released {
@@ -337,11 +319,6 @@ fn only_drops_parts(statement: Tree<pg_sys::AlterTableStmt>) -> bool {
         .cmds()
         .iter()
         .all(|command| [AT_DropConstraint, AT_ColumnDefault].contains(&command.subtype()) && command.def().is_none())
-}
-
-/// Whether an ALTER TABLE names a view with a base table. The statement must reach that table, which the dump may lack.
-fn alters_view(statement: Tree<pg_sys::AlterTableStmt>) -> bool {
-    views::registered(statement.relation()).is_some_and(|view| view.real_table.is_some())
 }
 
 /// Whether an ALTER TABLE drops a key that a hot partition inherits. `--clean` attempts that before it drops the

@@ -20,10 +20,10 @@ use pgrx::{
 
 use super::{dump_start, list_partitions, syntax};
 use crate::{
-    catalog::{registry, table::Table},
+    catalog::{installation, registry, table::Table},
     delta::heap_part,
     error::{Error, OrRaise},
-    gucs::dumps::{self, DumpColdRows},
+    gucs::dumps,
     pg::{
         catalog, config, node, privilege, process, subxact,
         tree::{List, Tree, Walk},
@@ -45,6 +45,12 @@ const CATALOGS: [&str; 10] = [
     "pg_seclabels",
     "pg_trigger",
 ];
+
+/// The start of the query with which pg_dump resolves a pattern of `--include-foreign-data`.
+const SERVER_SEARCH: &str = "SELECT oid FROM pg_catalog.pg_foreign_server s";
+/// Its replacement. pg_dump fails if nothing matches, but must not read our foreign tables, or it would have their rows twice.
+const SERVERS_WITHOUT_OURS: &str = "SELECT CASE WHEN s.srvname OPERATOR(pg_catalog.<>) 'coldfront' THEN s.oid \
+                                    ELSE 0::pg_catalog.oid END AS oid FROM pg_catalog.pg_foreign_server s";
 
 thread_local! {
     static INCLUDES_FOREIGN_DATA: Cell<bool> = const { Cell::new(false) };
@@ -69,21 +75,20 @@ pub(super) fn begin() {
     heap_part::set_in_dump(true);
 }
 
-/// Whether pg_dump was given `--include-foreign-data=coldfront`. It then reads the cold rows from the foreign tables.
-pub(super) fn includes_foreign_data() -> bool {
-    INCLUDES_FOREIGN_DATA.get()
+/// Whether the dump is meant to have the cold rows. `--include-foreign-data=coldfront` asks for them too.
+fn wants_cold_rows() -> bool {
+    // pg_upgrade keeps the files of all relations.
+    (dumps::has_cold_rows() || INCLUDES_FOREIGN_DATA.get()) && !config::is_binary_upgrade()
 }
 
 /// Raises an error if a dump of data has selected a table without the parts that carry its cold rows, as `--table` does.
 fn refuse_missing_rows() {
-    if dumps::cold_rows() == DumpColdRows::Off || config::is_binary_upgrade() || !registry::exists() {
+    if !wants_cold_rows() || !registry::exists() {
         return;
     }
     let described = DESCRIBED.with_borrow(Clone::clone);
     let is_dumped = |relation: pg_sys::Oid| described.contains(&relation.to_u32());
-    // Before its update, a database of an early release fills this table only on request.
-    let has_batches = (has_functions() || dumps::cold_rows() == DumpColdRows::On)
-        && described.contains(&catalog::relation_oid("coldfront", "dumped_rows"));
+    let has_batches = has_functions() && described.contains(&catalog::relation_oid("coldfront", "dumped_rows"));
     for relation in described.iter().copied().map(pg_sys::Oid::from) {
         // What is left of a table that was dropped alone has no name under which rows could be missed.
         let Some(table) = Table::find_as(relation, b"rv").filter(|it| it.view() != pg_sys::InvalidOid) else {
@@ -91,18 +96,18 @@ fn refuse_missing_rows() {
         };
         let Some(cold) = table.foreign_table else { continue };
         let has_parts = is_dumped(cold) && table.real_table.is_none_or(is_dumped);
-        if (has_parts && (has_batches || includes_foreign_data())) || has_all_rows(relation) {
+        if (has_parts && has_batches) || has_all_rows(relation) {
             continue;
         }
         let name = catalog::qualified_name(table.view());
-        let hint = if includes_foreign_data() {
-            "Dump the whole database, or omit --include-foreign-data.".to_owned()
-        } else if !has_functions() {
-            "Run ALTER EXTENSION coldfront UPDATE first.".to_owned()
-        } else if catalog::relation_kind(table.view()) == b'v' {
-            format!("Dump the whole database, or run ALTER TABLE {name} SET ACCESS METHOD iceberg first.")
+        let hint = if !has_functions() {
+            "Run ALTER EXTENSION coldfront UPDATE first."
+        } else if table.awaits_conversion() {
+            "Dump the whole database, or run CALL coldfront.convert_older_tables() first."
+        } else if table.real_table.is_none() {
+            "Dump the whole database."
         } else {
-            "Dump the whole database, or drop the views and functions that use the table's foreign table.".to_owned()
+            "Dump the whole database, or drop the views and functions that use the table's foreign table."
         };
         let message = format!("coldfront: the dump would have {name} without its cold rows");
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
@@ -134,8 +139,7 @@ pub(super) fn refuse_unmarked_buckets(table: pg_sys::Oid) {
     }
 }
 
-/// Whether the pattern in pg_dump's search for foreign servers names ColdFront's. One that merely matches it, such as `*`,
-/// leaves the tables as heap tables with all their rows.
+/// Whether the pattern in pg_dump's search for foreign servers names ColdFront's, and does not merely match it, as `*` does.
 fn names_own_server(query: Tree<pg_sys::Query>) -> bool {
     let matches = |pattern: String| {
         let [name, pattern] = ["coldfront", &pattern].map(|text| text.into_datum().expect("a string is not NULL"));
@@ -179,12 +183,7 @@ fn has_functions() -> bool {
 
 /// Whether this transaction is a dump that has tables as heap tables. Otherwise it has their parts as they are.
 pub(super) fn shows_heap_tables() -> bool {
-    heap_part::is_in_dump()
-        && dumps::cold_rows() != DumpColdRows::Off
-        && !includes_foreign_data()
-        // pg_upgrade keeps the files of all relations.
-        && !config::is_binary_upgrade()
-        && has_functions()
+    heap_part::is_in_dump() && wants_cold_rows() && has_functions()
 }
 
 /// Calls a function of the extension whose last argument is the dumping role. It reads only, so it works on a standby.
@@ -197,8 +196,7 @@ fn ask<T: FromDatum + IntoDatum>(call: &str, first: Option<DatumWithOid>) -> Opt
         .or_raise()
 }
 
-/// Like [`ask`], in the transaction of the dump. Before their update, the functions of an earlier release would take
-/// `auto` for a request for references.
+/// Like [`ask`], for a dump that [wants the cold rows](wants_cold_rows), whatever the setting says.
 fn ask_for_dump<T: FromDatum + IntoDatum>(call: &str, first: Option<DatumWithOid>) -> Option<T> {
     config::with_settings([(c"coldfront.dump_cold_rows", c"on")], || ask(call, first))
 }
@@ -242,7 +240,8 @@ pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: 
         }
         dump_start::note_query();
         let text = catalog::text((*state).p_sourcetext);
-        if text.starts_with("SELECT oid FROM pg_catalog.pg_foreign_server s") && names_own_server(query) {
+        let servers = text.strip_prefix(SERVER_SEARCH);
+        if servers.is_some() && names_own_server(query) {
             INCLUDES_FOREIGN_DATA.set(true);
         }
         HAS_VIEWS.set(HAS_VIEWS.get() || text.starts_with("SELECT pg_catalog.pg_get_viewdef("));
@@ -258,9 +257,11 @@ pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: 
         }
         // pg_dump resolves the patterns of its options with the user's search path, and those may name parts.
         let replacement = if config::has_dump_settings() { replacement } else { replacement_for_patterns };
-        if shows_heap_tables()
-            && let Some(replaced) = replace_catalogs(query, &text, replacement)
-        {
+        let replaced = match servers {
+            Some(condition) => installation::is_present().then(|| format!("{SERVERS_WITHOUT_OURS}{condition}")),
+            None => shows_heap_tables().then(|| replace_catalogs(query, &text, replacement)).flatten(),
+        };
+        if let Some(replaced) = replaced {
             let (text, parsed) = (node::c_string(&replaced), syntax::parse(query, &replaced).at(0));
             let new = pg_sys::parse_analyze_fixedparams(parsed.as_ptr(), text, null_mut(), 0, null_mut());
             let query = query.as_ptr();

@@ -162,7 +162,7 @@ fn refuse_nested(what: &str) -> ! {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
         format!("coldfront: a function cannot {what} while a table is dumped without its cold rows"),
-        "Set coldfront.dump_cold_rows to on, and do not use --include-foreign-data.",
+        "Set coldfront.dump_cold_rows to on.",
     )
     .raise()
 }
@@ -201,7 +201,7 @@ fn refuse(table: Oid, cause: &str) -> ! {
     Error::refused(
         sqlstate::FEATURE_NOT_SUPPORTED,
         format!("coldfront: cannot dump {name} without its cold rows, because {cause}"),
-        "Set coldfront.dump_cold_rows to on, and do not use --include-foreign-data.",
+        "Set coldfront.dump_cold_rows to on.",
     )
     .raise()
 }

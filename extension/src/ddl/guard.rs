@@ -10,13 +10,10 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{
-        real_tables,
-        table::{Table, has_view_sources},
-    },
+    catalog::table::{Table, has_view_sources},
     delta,
     error::Error,
-    pg::{catalog, node, privilege, tree::Tree, xact},
+    pg::{catalog, config, node, privilege, tree::Tree, xact},
 };
 
 thread_local! {
@@ -102,25 +99,32 @@ pub fn refuse_drop_of_tier(statement: Tree<pg_sys::DropStmt>) {
     }
 }
 
-/// Rejects column changes made directly to a cold foreign table or a base table, because the other parts would not follow.
+/// Rejects a change of the definition of a cold foreign table, because the other parts would not follow.
 pub fn refuse_alter(statement: Tree<pg_sys::AlterTableStmt>) {
-    let relation = syntax::resolve(statement.relation());
-    if catalog::relation_kind(relation) != b'f' && !real_tables::is_base_table(relation) {
-        return;
-    }
-    let changes_columns = statement.cmds().iter().any(|command| {
-        matches!(
-            command.subtype(),
-            pg_sys::AlterTableType::AT_AddColumn
-                | pg_sys::AlterTableType::AT_DropColumn
-                | pg_sys::AlterTableType::AT_AlterColumnType
-                | pg_sys::AlterTableType::AT_AddInherit
-                | pg_sys::AlterTableType::AT_GenericOptions
-                | pg_sys::AlterTableType::AT_SetAccessMethod
-        )
-    });
-    if changes_columns && let Some(entry) = Table::find(relation) {
+    use pg_sys::AlterTableType as At;
+    let has = |kinds: &[At::Type]| statement.cmds().iter().any(|command| kinds.contains(&command.subtype()));
+    if has(&[At::AT_AddColumn, At::AT_DropColumn, At::AT_AlterColumnType, At::AT_AddInherit, At::AT_GenericOptions])
+        && let Some(entry) = Table::find_as(syntax::resolve(statement.relation()), b"f")
+    {
         refuse_columns(&entry);
+    } else if has(&[At::AT_AddConstraint, At::AT_SetNotNull, At::AT_ColumnDefault]) {
+        refuse_for_foreign_table("give a constraint or a default to", statement.relation());
+    }
+}
+
+/// Rejects a statement that names the foreign table in place of its table. No write passes through the foreign table, so
+/// its triggers would not fire, and the planner would trust constraints that nothing checks.
+pub fn refuse_for_foreign_table<'a>(action: &str, range: impl Into<Option<Tree<'a, pg_sys::RangeVar>>>) {
+    if let Some(entry) = Table::find_as(syntax::resolve(range), b"f")
+        // The dumps of read-only tables, and those of release 0.2.0, have such definitions.
+        && !(entry.real_table.is_none() && config::has_dump_settings())
+    {
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: cannot {action} the foreign table of {}", entry.relation()),
+            "Name the table itself.",
+        )
+        .raise();
     }
 }
 

@@ -1,16 +1,16 @@
-//! CREATE TABLE … (LIKE t) of a cold table. Its view has no constraints, generated columns or indexes, so the clause is pointed
-//! at a temporary copy of the full definition. So is a clause that names a real table with unchecked
-//! keys, which are stored as CHECK constraints.
+//! CREATE TABLE … (LIKE t) of a table whose own definition is not the one to copy. The clause is pointed at a temporary
+//! table instead. That applies to a real table with unchecked keys, which are stored as CHECK constraints, and to a read-only
+//! table, whose constraints are on its foreign table.
 
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
 use super::{guard, held, plan::Plan, syntax, views::registered};
 use crate::{
-    catalog::{installation, real_tables, stable_names, table::Table},
+    catalog::{installation, stable_names, table::Table},
     error::{Error, OrRaise},
     pg::{
-        gate, privilege,
+        catalog, gate, privilege,
         tree::{List, Tree},
     },
 };
@@ -25,6 +25,7 @@ pub fn handle(plan: &mut Plan) {
         let relation = found.view();
         let Some(entry) = held::table(relation, pg_sys::AccessShareLock) else { continue };
         privilege::require(relation, pg_sys::ACL_SELECT);
+        entry.require_converted().or_raise();
         let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
         stable_names::keep();
         create_source(&entry, &name).map_err(failed).or_raise();
@@ -53,14 +54,10 @@ fn source(range: Tree<pg_sys::RangeVar>) -> Option<Table> {
 }
 
 fn create_source(entry: &Table, name: &str) -> spi::Result<()> {
-    if real_tables::is_real_table(entry.view()) {
-        let table = format!("{}.{}", quote::ident(&entry.schema), quote::ident(&entry.table));
-        let create = format!("CREATE TEMPORARY TABLE {name} (LIKE {table} INCLUDING ALL) USING heap");
-        as_superuser(|| gate::ddl::run(Some(entry.view()), &create));
-    } else {
-        let query = "SELECT coldfront._create_like_source($1::pg_catalog.regclass, $2)";
-        as_superuser(|| Spi::run_with_args(query, &[entry.view().into(), name.into()]))?;
-    }
+    let (schema, table) = catalog::schema_and_name(entry.real_table.unwrap_or_else(|| entry.cold()));
+    let source = format!("{}.{}", quote::ident(&schema), quote::ident(&table));
+    let create = format!("CREATE TEMPORARY TABLE {name} (LIKE {source} INCLUDING ALL) USING heap");
+    as_superuser(|| gate::ddl::run(Some(entry.view()), &create));
     let finish = "SELECT coldfront._finish_like_source($1::pg_catalog.regclass, $2::pg_catalog.regclass)";
     as_superuser(|| Spi::run_with_args(finish, &[entry.view().into(), format!("pg_temp.{name}").into()]))
 }

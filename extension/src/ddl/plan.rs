@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys;
 
-use super::{copy_cold::Target, files::transfer::Transfer, owner::NewOwner, rename, replication, types, view_changes};
+use super::{files::transfer::Transfer, owner::NewOwner, rename, replication, types};
 use crate::{
     pg::{node_tags::Tagged, tree::Tree},
     table::validation::new_constraints::Verification,
@@ -24,26 +24,18 @@ pub struct Plan<'a> {
     pub(super) domain: Option<types::AlteredDomain>,
     /// The statement needs only the cold rows that could violate its new constraints.
     pub(super) verification: Option<Verification>,
-    /// A COPY into a decoupled table that is run in place of the statement.
-    pub copy_cold: Option<Target<'a>>,
     /// Null, or a COPY with files that is run in place of the statement.
     pub transfer: *mut Transfer<'a>,
     /// Null, or the text of a COPY that fills the new table at the very end.
     pub load: *const std::ffi::c_char,
     /// A new owner to give to the other parts of a relation afterwards.
     pub(super) owner: Option<NewOwner>,
-    /// A change of a view to apply to its base table afterwards.
-    pub view: Option<view_changes::Pending>,
     /// The statement itself must not be run, because the handlers do all of its work.
     pub is_done: bool,
     /// A rename to record in the registry afterwards.
     pub renamed: Option<rename::Pending>,
-    /// A real table to put behind a view at the very end.
-    pub to_hide: Option<TableToHide<'a>>,
     /// A publication or a subscription to examine afterwards.
     pub(super) replication: Option<replication::Subject>,
-    /// Decoupled tables to drop.
-    pub drops: Drops,
     /// The statement sets `coldfront.min_watermark`.
     pub(super) sets_watermark: bool,
     /// The statement is a DO or CALL, which can catch an error that leaves the transaction unable to commit.
@@ -52,21 +44,6 @@ pub struct Plan<'a> {
     pub(super) has_snapshot: bool,
     /// The nesting level of the settings that were changed for the statement.
     pub(super) settings: Option<i32>,
-}
-
-#[derive(Clone, Copy)]
-pub struct TableToHide<'a> {
-    pub name: Tree<'a, pg_sys::RangeVar>,
-    /// The view that had this name before the statement. A new table has none.
-    pub view: Option<pg_sys::Oid>,
-}
-
-/// Relations that a statement drops.
-#[derive(Default)]
-pub struct Drops {
-    pub views: Vec<pg_sys::Oid>,
-    /// Whether to drop dependent objects too.
-    pub(super) cascade: bool,
 }
 
 impl<'a> Plan<'a> {

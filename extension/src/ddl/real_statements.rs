@@ -20,16 +20,14 @@ use super::{
 };
 use crate::{
     catalog::{
-        installation, real_tables,
+        real_tables,
         table::Table,
         table_changes::{self, Change, Options},
     },
     convert::relabel,
     delta::{self, bulk},
     error::{Error, OrRaise},
-    gucs,
-    legacy::older_views,
-    mesh,
+    gucs, mesh,
     pg::{
         catalog, config,
         handles::OpenRel,
@@ -71,9 +69,6 @@ pub fn handle(plan: &mut Plan) {
     let statement = plan.utility();
     drops::prepare(statement);
     match statement.tag() {
-        Tag::T_AlterTableStmt if convert_view(statement.expect_kind()) => {
-            plan.skip();
-        }
         Tag::T_AlterTableStmt => {
             let alter = statement.expect_kind::<pg_sys::AlterTableStmt>();
             settle_bulk_writes(alter.relation());
@@ -116,33 +111,6 @@ fn can_build_concurrently() -> bool {
     !is_in_block && !mesh::is_member()
 }
 
-/// Runs SET ACCESS METHOD iceberg on the view of a registered relation. Returns false for any other statement.
-fn convert_view(alter: Tree<pg_sys::AlterTableStmt>) -> bool {
-    let Some([command]) = alter.cmds().exactly() else { return false };
-    let is_wanted = command.subtype() == At::AT_SetAccessMethod && command.name().as_deref() == Some("iceberg");
-    let view = if is_wanted { syntax::resolve(alter.relation()) } else { return false };
-    let Some(entry) = Table::find_as(view, b"v") else { return false };
-    installation::check_version().or_raise();
-    privilege::require_owner(view);
-    if !entry.has_hot_table() && older_views::has_older_members() {
-        let message = format!(
-            "coldfront: cannot convert {}, because a member of the mesh has an older release",
-            entry.relation()
-        );
-        Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, "Update the extension on all servers first.")
-            .raise();
-    }
-    // The conversion reads the catalogs with queries, which would miss what other transactions have added since.
-    if xact::uses_transaction_snapshot() {
-        let message = format!("coldfront: cannot convert {} at this isolation level", entry.relation());
-        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use READ COMMITTED.").raise();
-    }
-    delta::adoption::prepare(&entry);
-    call::<()>(view, "SELECT coldfront._convert_view($1::pg_catalog.regclass)", &[]);
-    Table::real_table_of(entry.cold()).and_then(delta::count_heap_part);
-    true
-}
-
 /// A pending bulk write has neither index entries nor new columns.
 fn settle_bulk_writes(range: Option<Tree<pg_sys::RangeVar>>) {
     let table = if bulk::has_pending() { syntax::resolve(range) } else { return };
@@ -173,8 +141,19 @@ fn before_alter(plan: &mut Plan) {
     if !guard::is_suspended() && commands.iter().copied().any(new_constraints::can_reject_rows) {
         require_shared_rows(table, pg_sys::InvalidOid, "add a constraint to");
     }
-    unlogged::convert_to_heap(table, alter);
     let foreign_table = Table::foreign_table_of(table);
+    if foreign_table.is_some_and(Table::is_adopted) && commands.iter().copied().any(leaves_lake) {
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!(
+                "coldfront: cannot convert adopted table {} to a heap table, because other programs may use it",
+                catalog::qualified_name(table)
+            ),
+            "Copy its rows with CREATE TABLE AS, and then call coldfront.release_iceberg_table() or drop it.",
+        )
+        .raise();
+    }
+    unlogged::convert_to_heap(table, alter);
     // An index build would reject duplicates in the heap part before its key could become unchecked.
     if gucs::tables::unchecked_keys() && commands.iter().any(|command| command.subtype() == At::AT_AddConstraint) {
         call::<()>(table, "SELECT coldfront._drain($2) WHERE $1 IS NOT NULL", &[foreign_table.into()]);
@@ -211,6 +190,12 @@ fn before_alter(plan: &mut Plan) {
         let Layout { partition_by, sort_by } = layout;
         table_changes::note(table, Change::Options(Options { has_cold_rows: true, partition_by, sort_by }));
     }
+}
+
+/// Whether a command ends with the drop of the Iceberg table.
+fn leaves_lake(command: Tree<pg_sys::AlterTableCmd>) -> bool {
+    command.subtype() == At::AT_SetUnLogged
+        || (command.subtype() == At::AT_SetAccessMethod && command.name().as_deref() != Some("iceberg"))
 }
 
 /// Notes whether the cold rows can stay as they are, or must be converted.

@@ -10,7 +10,7 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{installation, real_tables, registry, stable_names, table::Table},
+    catalog::{installation, registry, stable_names, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, gate, held_names, privilege, syscache, tree::Tree},
 };
@@ -67,7 +67,7 @@ pub fn before_move(statement: Tree<pg_sys::AlterObjectSchemaStmt>) -> Option<Pen
     pending(statement.relation())
 }
 
-/// Looks up the relation being renamed. Renaming a foreign table, a base table or their columns is rejected, because
+/// Looks up the relation being renamed. Renaming a foreign table or its columns is rejected, because
 /// those names link the registry to the lake.
 fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
     let relation = syntax::resolve_owned(range);
@@ -80,7 +80,7 @@ fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
     }
     let former = FormerName::of(relation);
     let Some(entry) = entry else { return Some(Pending::Unregistered { relation, former }) };
-    if catalog::relation_kind(relation) == b'f' || real_tables::is_base_table(relation) {
+    if catalog::relation_kind(relation) == b'f' {
         guard::refuse_columns(&entry);
     }
     let tiers = entry.hot().map(|hot| [hot].into_iter().chain(entry.real_table).collect()).unwrap_or_default();

@@ -1,14 +1,11 @@
-//! Runs the statement `SECURITY LABEL FOR coldfront`, with which a dump says how a table was tiered, that a view is a
-//! rollup, or whether raw SQL returns typed rows. The label is not stored. ColdFront does not register as a label provider,
-//! because PostgreSQL would then reject the labels of other providers that do not name theirs.
+//! Runs the statement `SECURITY LABEL FOR coldfront`, with which a dump says how a table was tiered, or that a view is a
+//! rollup. The label is not stored. ColdFront does not register as a label provider, because PostgreSQL would then reject
+//! the labels of other providers that do not name theirs.
 
 use std::cell::RefCell;
 
 use coldfront_core::sqlstate;
-use pgrx::{
-    PgLogLevel, PgSqlErrorCode, Spi, pg_guard,
-    pg_sys::{self, panic::ErrorReport},
-};
+use pgrx::{pg_guard, pg_sys};
 
 use super::{call::call, cleaned_tables, plan::Plan, rights, syntax};
 use crate::{
@@ -36,43 +33,12 @@ pub fn handle(plan: &mut Plan) -> bool {
             xact::require_writable(c"SECURITY LABEL");
             apply(syntax::require(statement.object().to_range_var(), pg_sys::NoLock), label);
         }
-        (OBJECT_EXTENSION, "typed rows" | "jsonb rows")
-            if statement.object().expect_kind::<pg_sys::String>().sval() == "coldfront" =>
-        {
-            xact::require_writable(c"SECURITY LABEL");
-            xact::with_snapshot(|| choose_rows(label == "typed rows"))
-                .map_err(|error| {
-                    Error::value(sqlstate::INTERNAL, format!("coldfront: could not apply a label: {error}"))
-                })
-                .or_raise();
-        }
+        // The dumps of releases 0.5.0 and 0.6.0 have this label, which no longer has an effect.
+        (OBJECT_EXTENSION, "typed rows" | "jsonb rows") => {}
         _ => return false,
     }
     plan.skip();
     true
-}
-
-/// Gives `iceberg_scan()` and `duckdb.query()` the results that they had in the dumped database. This runs as the caller.
-/// Few databases use these functions, so a role that may not make the choice can still restore its tables.
-fn choose_rows(is_typed: bool) -> pgrx::spi::Result<()> {
-    if !registry::exists() {
-        return Ok(());
-    }
-    let extension = [catalog::extension_oid(c"coldfront").into()];
-    if Spi::get_one_with_args(include_str!("../../sql/query/has_typed_rows.sql"), &extension)? == Some(is_typed) {
-        return Ok(());
-    }
-    if privilege::is_superuser() {
-        installation::check_version().or_raise();
-        return Spi::run_with_args(include_str!("../../sql/query/choose_rows.sql"), &[is_typed.into()]);
-    }
-    let message = "coldfront: iceberg_scan() and duckdb.query() return other rows than in the dumped database";
-    ErrorReport::new(PgSqlErrorCode::ERRCODE_WARNING, message, "choose_rows")
-        .set_hint(format!(
-            "If you use them, let a superuser call coldfront.set_typed_rows({is_typed}), and restore again."
-        ))
-        .report(PgLogLevel::WARNING);
-    Ok(())
 }
 
 fn apply(table: pg_sys::Oid, label: String) {
@@ -107,7 +73,10 @@ fn apply(table: pg_sys::Oid, label: String) {
 /// Completes a utility statement of a dump.
 #[pg_guard]
 pub extern "C-unwind" fn after(statement: Tree) {
-    use pg_sys::NodeTag::{T_AlterTableStmt, T_CreateStmt, T_ViewStmt};
+    use pg_sys::{
+        AlterTableType::AT_ColumnDefault,
+        NodeTag::{T_AlterTableStmt, T_CreateStmt, T_ViewStmt},
+    };
     if [T_AlterTableStmt, T_CreateStmt, T_ViewStmt].contains(&statement.tag()) {
         retry_views();
     }
@@ -121,6 +90,11 @@ pub extern "C-unwind" fn after(statement: Tree) {
     } else if let Some(alter) = statement.downcast::<pg_sys::AlterTableStmt>() {
         xact::see_last_command();
         let table = syntax::resolve(alter.relation());
+        let sets_default = alter.cmds().iter().any(|command| command.subtype() == AT_ColumnDefault);
+        if sets_default && real_tables::is_real_table(table) && installation::is_current() {
+            let query = "SELECT coldfront._restore_identities($1::pg_catalog.regclass)";
+            xact::with_snapshot(|| call::<()>(table, query, &[]));
+        }
         let take = |pending: &mut Vec<_>| pending.extract_if(.., |(other, _)| *other == table).last();
         if let Some((_, label)) = PENDING.with_borrow_mut(take) {
             apply(table, label);

@@ -95,7 +95,7 @@ pub extern "C-unwind" fn reason(statement: Tree) -> Reason {
 
 fn is_shared(relation: Oid) -> bool {
     let table = catalog::table_of_index(relation).unwrap_or(relation);
-    Table::find(table).is_some_and(|table| matches!(table.kind, TableKind::Decoupled | TableKind::Legacy))
+    Table::find(table).is_some_and(|table| table.kind == TableKind::Decoupled)
 }
 
 fn refuse_what_both_would_carry(statement: Tree, shared: &[Oid], others: &[Oid]) {

@@ -25,11 +25,6 @@ pub fn resolve_owned<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Oid {
     if is_owned { relation } else { pg_sys::InvalidOid }
 }
 
-/// Like [`resolve`], but takes a ROW EXCLUSIVE lock, waiting if necessary.
-pub fn resolve_to_write(range: Tree<RangeVar>) -> Oid {
-    look_up(range, pg_sys::RowExclusiveLock, RVR_MISSING_OK)
-}
-
 /// Resolves a name and locks the relation, or raises an error if it does not exist.
 pub fn require(range: Tree<RangeVar>, lock: u32) -> Oid {
     look_up(range, lock, 0)

@@ -19,7 +19,6 @@ use super::{
 use crate::{
     catalog::{installation, table::Table},
     error::{Error, OrRaise},
-    legacy::older_views,
     pg::{
         catalog, compat, config, node, partition, privilege,
         tree::{Builder, Tree},
@@ -36,9 +35,7 @@ fn name_of(build: Builder, relation: pg_sys::Oid) -> Tree<RangeVar> {
 /// Returns the name of the tiered table if `range` names its hot table, without ONLY.
 fn whole_for_hot(range: Tree<RangeVar>) -> Option<Tree<RangeVar>> {
     let (entry, _) = role(syntax::resolve(range)).filter(|(_, role)| *role == Role::Hot && range.inh())?;
-    if catalog::relation_kind(entry.view()) == b'v' {
-        older_views::refuse_tiered(&entry);
-    }
+    entry.require_converted().or_raise();
     Some(name_of(range.builder(), entry.view()))
 }
 

@@ -27,10 +27,6 @@ pub(super) fn convert_to_heap(table: pg_sys::Oid, alter: Tree<pg_sys::AlterTable
         )
         .raise();
     }
-    // A view cannot do without its base table.
-    if entry.view() != table {
-        return;
-    }
     pgrx::notice!("coldfront: converting {name} to a heap table, because an Iceberg table cannot be unlogged");
     // SAFETY: the command is new, and the statement is a copy.
     unsafe {

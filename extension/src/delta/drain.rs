@@ -26,13 +26,12 @@ use roaring::RoaringTreemap;
 use super::{
     backlog, base_snapshots, conflicts, heap_drain, heap_part,
     hot_rows::{self, Batch},
-    layout::{self, OWN_COLUMNS},
-    legacy_drains, lookup,
+    layout, lookup,
     row_versions::Moved,
     search, shmem, stale_snapshot, tokens, unverified,
 };
 use crate::{
-    catalog::{lake, registry, row_cutoff::RowCutoff},
+    catalog::{lake, registry, row_cutoff::RowCutoff, table::Table},
     convert::target::targets,
     engine::{
         client::{Interrupts, decode},
@@ -68,7 +67,7 @@ struct Sent {
 }
 
 /// Takes the locks of a drain.
-fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<()> {
+fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid) -> Result<()> {
     txn::refuse_read_only(&cold.relation);
     // DDL drains with the table locked, so it can verify that the snapshot misses nothing. Where every writer drains at
     // COMMIT, the transaction finds only its own rows.
@@ -93,13 +92,13 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
     if is_ddl {
         stale_snapshot::refuse_stale_snapshot(foreign_table)?;
     }
-    legacy_drains::refuse_drained_rows(&cold.table, foreign_table, delta)
+    Table::of(foreign_table).iter().try_for_each(Table::require_real_table)
 }
 
 /// Returns the numbers of the changes on which a drain in this transaction would fail.
 pub fn find_conflicts(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<RoaringTreemap> {
     let cold = catalog::cold_table(foreign_table);
-    prepare(&cold, foreign_table, delta)?;
+    prepare(&cold, foreign_table)?;
     let snapshot = RegisteredSnapshot::latest();
     conflicts::find(delta, snapshot.get(), &cold.table.to_string(), Scope::Write, &mut RoaringTreemap::new())
 }
@@ -121,7 +120,7 @@ pub fn run_at_commit(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u
 
 fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_commit: bool) -> Result<u64> {
     let cold = catalog::cold_table(foreign_table);
-    prepare(&cold, foreign_table, delta)?;
+    prepare(&cold, foreign_table)?;
     let mut begun = shmem::begin(delta);
     let table = heap_part::to_drain(foreign_table);
     let Sent { moved, removed, replaced, changed_files, mut actions, running, versions } =
@@ -243,7 +242,6 @@ fn move_rows(
     batch: &mut Batch,
     is_commit: bool,
 ) -> Result<Sent> {
-    let is_real = heap_part::of_delta(delta).is_some();
     let hot_tier = table.filter(|_| heap_part::undrained(delta).is_none());
     let hot_tier = hot_tier.map(|table| OpenRel::table(table, pg_sys::RowExclusiveLock));
     let delta = OpenRel::table(delta, pg_sys::RowExclusiveLock);
@@ -251,9 +249,12 @@ fn move_rows(
     let snapshot = RegisteredSnapshot::latest();
     let (running, mut versions) = (xact::running(snapshot.get()), Moved::default());
     let (mut removed, mut sender) = match (table, &hot_tier) {
-        (_, Some(table)) => (0, RowSender::of_table(cold, table.get(), 0)?),
-        (Some(table), None) => heap_drain::drain(table, cold, snapshot.get(), is_commit, &mut versions)?,
-        (None, None) => (0, RowSender::of_table(cold, delta.get(), OWN_COLUMNS)?),
+        (_, Some(table)) => (0, Some(RowSender::of_table(cold, table.get())?)),
+        (Some(table), None) => {
+            let (removed, sender) = heap_drain::drain(table, cold, snapshot.get(), is_commit, &mut versions)?;
+            (removed, Some(sender))
+        }
+        (None, None) => (0, None),
     };
     let mut scan = HeapScan::begin(delta.get(), snapshot.get());
     let (mut tombstones, mut replaced, mut updated, mut files) = (0, 0, Vec::new(), HashSet::new());
@@ -266,25 +267,20 @@ fn move_rows(
             files.insert(layout::with_location(slot, |file, _| file.to_owned()));
             updated.extend(hot_tier.as_ref().and_then(|_| layout::successor(slot)));
         }
-        if layout::is_row(slot) {
-            sender.add(slot)?;
-        }
-        removed += u64::from(layout::is_row(slot));
-        tombstones += u64::from(!layout::is_row(slot) && layout::counts(slot, is_real));
+        tombstones += u64::from(layout::counts(slot, true));
         delta.get().delete_row(slot.tid());
     }
     drop(scan);
     if let Some(table) = hot_tier.as_ref().map(OpenRel::get)
-        && let Some(cutoff) = RowCutoff::of(table.oid())
+        && let Some((cutoff, sender)) = RowCutoff::of(table.oid()).zip(sender.as_mut())
     {
         // SAFETY: the sender was created for the hot tier.
-        removed += unsafe {
-            hot_rows::drain((table, &cutoff), (updated, batch), snapshot.get(), (&mut sender, &mut versions))
-        }?;
+        removed +=
+            unsafe { hot_rows::drain((table, &cutoff), (updated, batch), snapshot.get(), (sender, &mut versions)) }?;
     }
     // None of these is needed during the wait for the engine.
     drop((hot_tier, snapshot, delta));
-    let mut actions = Vec::from_iter(sender.end_input()?);
+    let mut actions = Vec::from_iter(sender.map_or(Ok(None), |mut sender| sender.end_input())?);
     actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
     let (moved, changed_files) = (removed + tombstones, files.len() as u64);
     Ok(Sent { moved, removed, replaced, changed_files, actions, running, versions })

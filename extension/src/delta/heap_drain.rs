@@ -33,7 +33,7 @@ pub(super) fn drain(
     if !is_commit {
         table.check_not_in_use(c"drain");
     }
-    let (mut sender, mut moved) = (RowSender::of_table(cold, table, 0)?, 0);
+    let (mut sender, mut moved) = (RowSender::of_table(cold, table)?, 0);
     for_each(table, snapshot, |row| {
         sender.add(row)?;
         versions.add_stored(row);

@@ -126,11 +126,7 @@ pub unsafe fn begin_scan(
 }
 
 /// Passes each row that a snapshot sees to `visit`.
-pub(super) fn for_each(
-    table: Rel<'_>,
-    snapshot: Snapshot<'_>,
-    mut visit: impl FnMut(Slot<'_>) -> Result<()>,
-) -> Result<()> {
+pub fn for_each(table: Rel<'_>, snapshot: Snapshot<'_>, mut visit: impl FnMut(Slot<'_>) -> Result<()>) -> Result<()> {
     let mut scan = HeapScan::begin(table, snapshot);
     while let Some(row) = scan.next() {
         interrupts::serve();
@@ -143,7 +139,7 @@ pub(super) fn for_each(
 ///
 /// # Safety
 /// The row has the table's row type.
-pub(super) unsafe fn insert<'a>(table: Rel<'a>, row: Slot<'_>, command: u32, options: u32) -> Tuple<'a> {
+pub unsafe fn insert<'a>(table: Rel<'a>, row: Slot<'_>, command: u32, options: u32) -> Tuple<'a> {
     row.deform_all();
     let (values, nulls) = row.read(|slot| (slot.tts_values, slot.tts_isnull));
     // SAFETY: the arrays have a value of the right type for each column.

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Number of internal columns in a delta: the row number, and the file and position of the replaced row, if any.
-pub(super) const OWN_COLUMNS: usize = 3;
+pub const OWN_COLUMNS: usize = 3;
 pub(super) const NUMBER: usize = 0;
 pub(super) const FILE: usize = 1;
 pub(super) const POSITION: usize = 2;
@@ -43,7 +43,7 @@ pub(super) fn timeline_bits() -> i64 {
 
 /// Returns each column's zero-based attribute index in the foreign table and in the delta or heap part, which begins with
 /// `own` columns of its own.
-pub(super) fn column_map(foreign_table: Descriptor<'_>, delta: Descriptor<'_>, own: usize) -> Vec<(usize, usize)> {
+pub fn column_map(foreign_table: Descriptor<'_>, delta: Descriptor<'_>, own: usize) -> Vec<(usize, usize)> {
     let columns = |descriptor: Descriptor<'_>| -> Vec<_> {
         let live = descriptor.attributes().enumerate().filter(|(_, attribute)| !attribute.attisdropped);
         live.map(|(at, attribute)| (at, attribute.attname.data)).collect()
@@ -84,13 +84,8 @@ pub(super) const fn attribute(column: usize) -> i16 {
 }
 
 /// Returns the number of a delta row. A stub with the number zero only carries locks.
-pub(super) fn number(slot: Slot<'_>) -> i64 {
+pub fn number(slot: Slot<'_>) -> i64 {
     slot.value(NUMBER).map_or(0, |number| number.value() as i64)
-}
-
-/// Whether a delta row is a live row rather than a tombstone.
-pub fn is_row(slot: Slot<'_>) -> bool {
-    number(slot) > 0
 }
 
 /// Whether a delta row updates or deletes a row in a data file.
@@ -99,12 +94,12 @@ pub fn is_change(slot: Slot<'_>) -> bool {
 }
 
 /// Whether a delta row counts as an undrained row. An update of a real table counts once, for its row in the heap part.
-pub fn counts(slot: Slot<'_>, is_stub: bool) -> bool {
-    is_row(slot) || (is_change(slot) && !(is_stub && successor(slot).is_some()))
+pub fn counts(slot: Slot<'_>, counts_heap_part: bool) -> bool {
+    is_change(slot) && !(counts_heap_part && successor(slot).is_some())
 }
 
 /// Passes the file and the position to which a delta row refers to `read`.
-pub(super) fn with_location<T>(slot: Slot<'_>, read: impl FnOnce(&str, i64) -> T) -> T {
+pub fn with_location<T>(slot: Slot<'_>, read: impl FnOnce(&str, i64) -> T) -> T {
     let (position, file) = slot.value(POSITION).zip(slot.value(FILE)).expect("the delta row refers to a file");
     assert_eq!(slot.descriptor().attribute(FILE).atttypid, pg_sys::TEXTOID);
     // SAFETY: the type of the value has just been checked.

@@ -2,8 +2,7 @@
 //!
 //! * **Layout.** A real table keeps its undrained rows in its own storage ([`heap_part`]). The delta of the foreign table
 //!   `coldfront_cold.x` is `coldfront_delta.x`, which identifies the changed rows of data files by file and position
-//!   ([`stubs`]). Up to release 0.2.0, the delta of a view had the undrained rows too, after its three internal columns.
-//!   Such a delta is still read and drained until its view has been converted ([`adoption`]).
+//!   ([`stubs`]).
 //! * **Writes** touch only those two, so PostgreSQL provides transactions, savepoints and concurrency. Every row is
 //!   converted to its Iceberg types when it is written, so that an invalid value cannot block a drain.
 //! * **Large statements** write data files instead, which COMMIT adds to the table ([`bulk`]).
@@ -21,7 +20,6 @@
 //! * **Scheduling** depends on the age of the rows and on the state in [`shmem`]. A drain starts early if the delta is
 //!   large or a COMMIT is waiting for it ([`commit_wait`]).
 
-pub mod adoption;
 pub mod backlog;
 pub mod base_snapshots;
 pub mod bulk;
@@ -37,7 +35,6 @@ pub mod heap_drain;
 pub mod heap_part;
 pub mod hot_rows;
 pub mod layout;
-mod legacy_drains;
 mod lookup;
 mod overlay;
 pub mod read;
@@ -65,7 +62,7 @@ use crate::{
         session,
         transaction::{Amount, Drain, Transaction},
     },
-    error::{Error, Result},
+    error::{Error, OrRaise, Result},
     pg::{
         catalog,
         handles::{OpenRel, Slot, Snapshot},
@@ -124,7 +121,11 @@ pub fn forget_empty() {
 /// Rejects a statement that changes or locks rows through a foreign table, which would bypass the indexes and the delta of
 /// its real table. A restore and the archiver bypass them on purpose, to write where no query reads.
 pub fn refuse_direct_write(foreign_table: pg_sys::Oid, table: &TableRef, relation: &str) {
-    if of(foreign_table).is_some() && !session::with(|s| s.txn.bypasses_delta(table)) {
+    if session::with(|s| s.txn.bypasses_delta(table)) {
+        return;
+    }
+    Table::of(foreign_table).iter().for_each(|table| table.require_converted().or_raise());
+    if of(foreign_table).is_some() {
         let message = format!("coldfront: cannot change or lock rows of {relation} through its foreign table");
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use the table itself.").raise();
     }

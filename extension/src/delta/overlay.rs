@@ -1,5 +1,5 @@
 //! Sends a delta to the engine along with a query: the positions of updated and deleted rows and, if the whole query is
-//! pushed down, the delta's own rows.
+//! pushed down, the undrained rows.
 
 use coldfront_core::{lake_names::NO_SNAPSHOT, quote};
 use pgrx::pg_sys;
@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 use super::{
     bulk::View,
     heap_part,
-    layout::{self, OWN_COLUMNS, is_identity},
+    layout::{self, is_identity},
     search::may_have_changes,
     stand_ins,
 };
@@ -69,13 +69,6 @@ impl Overlay {
 
     fn read(delta: Rel<'_>, snapshot: Snapshot<'_>, view: &View, with_rows: bool) -> Result<Self> {
         let mut deletes = RowBatches::new(targets(delta, is_identity)?, false);
-        let table = with_rows.then(|| heap_part::of_delta(delta.oid())).flatten();
-        let table = table.map(|table| OpenRel::table(table, pg_sys::AccessShareLock));
-        let columns = match &table {
-            Some(table) => targets(table.get(), |_| true)?,
-            None => targets(delta, |attribute| attribute as usize > OWN_COLUMNS)?,
-        };
-        let mut rows = RowBatches::new(columns, false);
         let mut scan = HeapScan::untracked(delta, snapshot);
         while let Some(slot) = scan.next() {
             interrupts::serve();
@@ -83,32 +76,31 @@ impl Overlay {
             if layout::is_change(slot) {
                 deletes.add(slot)?;
             }
-            if with_rows && layout::is_row(slot) {
-                rows.add(slot)?;
-            }
         }
         drop(scan);
-        if let Some(table) = table
-            && !heap_part::is_dumping(table.get().oid())
-            && heap_part::undrained(delta.oid()).is_some()
-        {
-            heap_part::for_each(table.get(), snapshot, |row| {
-                match view.has_original(row.tid()) || stand_ins::hide(row, snapshot) {
-                    true => Ok(()),
-                    false => rows.add(row),
-                }
-            })?;
-        }
+        let deletes = Vec::from_iter(deletes.finish()?);
+        let table = with_rows.then(|| heap_part::undrained(delta.oid())).flatten();
+        let rows = match table.filter(|table| !heap_part::is_dumping(*table)) {
+            Some(table) => Self::send_rows(OpenRel::table(table, pg_sys::AccessShareLock).get(), snapshot, view)?,
+            None => None,
+        };
+        Ok(Self { deletes, staged: Vec::new(), rows })
+    }
+
+    fn send_rows(table: Rel<'_>, snapshot: Snapshot<'_>, view: &View) -> Result<Option<Rows>> {
+        let mut rows = RowBatches::new(targets(table, |_| true)?, false);
+        heap_part::for_each(table, snapshot, |row| {
+            match view.has_original(row.tid()) || stand_ins::hide(row, snapshot) {
+                true => Ok(()),
+                false => rows.add(row),
+            }
+        })?;
         let column = |(target, value): (&Target, String)| {
             let name = quote::ident(&target.name);
             (format!("{} AS {name}", nested::read(target.ty, &name)), value)
         };
         let columns = rows.targets().iter().zip(rows.values()).map(column).collect();
-        Ok(Self {
-            deletes: Vec::from_iter(deletes.finish()?),
-            staged: Vec::new(),
-            rows: rows.finish()?.map(|input| Rows { input, columns }),
-        })
+        Ok(rows.finish()?.map(|input| Rows { input, columns }))
     }
 
     /// Returns a table expression with the rows of `files` and those of the delta.

@@ -1,11 +1,11 @@
-//! Reads the rows of a delta during a scan of its table.
+//! Reads the undrained rows of a real table during a scan of its foreign table.
 
 use pgrx::pg_sys;
 
 use super::{
     bulk::View,
     heap_part,
-    layout::{OWN_COLUMNS, column_map, is_row},
+    layout::{column_map, require_same_types},
     stand_ins,
 };
 use crate::{
@@ -22,11 +22,10 @@ use crate::{
 /// Builds the scan keys for a delta from its column map.
 pub type Keys<'a> = &'a dyn Fn(&[(usize, usize)]) -> Vec<pg_sys::ScanKeyData>;
 
-/// Reads a delta with the snapshot of a statement.
+/// Reads a heap part with the snapshot of a statement.
 pub struct Rows {
-    /// The delta or the heap part, or `None` if the scan returns only cold rows.
+    /// The heap part, or `None` if the scan returns only cold rows.
     source: Option<pg_sys::Oid>,
-    is_heap_part: bool,
     view: View,
     open: Option<Open>,
     at_end: bool,
@@ -42,11 +41,8 @@ struct Open {
 impl Rows {
     /// With `is_cold_only`, the heap part of a real table is left out.
     pub fn new(delta: pg_sys::Oid, view: View, is_cold_only: bool) -> Self {
-        let table = heap_part::of_delta(delta);
-        let undrained =
-            |table| (!is_cold_only && !heap_part::is_dumping(table)).then(|| heap_part::undrained(delta))?;
-        let source = table.map_or(Some(delta), undrained);
-        Self { source, is_heap_part: table.is_some(), view, open: None, at_end: false }
+        let source = heap_part::undrained(delta).filter(|table| !is_cold_only && !heap_part::is_dumping(*table));
+        Self { source, view, open: None, at_end: false }
     }
 
     /// Stores the next row that satisfies the quals in the scan's slot, or returns false at the end. The values are
@@ -57,22 +53,16 @@ impl Rows {
     pub unsafe fn next(&mut self, node: Tree<'_, pg_sys::ForeignScanState>, keys: Keys) -> bool {
         let into = node.scan_state().slot();
         let Some(source) = self.source.filter(|_| !self.at_end) else { return false };
-        let own_columns = if self.is_heap_part { 0 } else { OWN_COLUMNS };
         // SAFETY: the node closes the scan before its executor ends.
-        let open = self.open.get_or_insert_with(|| unsafe { Open::new(source, own_columns, node, keys) });
+        let open = self.open.get_or_insert_with(|| unsafe { Open::new(source, node, keys) });
         // SAFETY: the scan is open, and its slot keeps each row until the next call. The column map was built for both slots.
         unsafe {
             while pg_sys::heap_getnextslot(open.scan, pg_sys::ScanDirection::ForwardScanDirection, open.slot.as_ptr()) {
                 interrupts::serve();
                 open.slot.deform_all();
-                let is_skipped = match self.is_heap_part {
-                    true => {
-                        self.view.has_original(open.slot.tid())
-                            || stand_ins::hide(open.slot, Snapshot::new((*open.scan).rs_snapshot))
-                    }
-                    false => !is_row(open.slot),
-                };
-                if is_skipped {
+                if self.view.has_original(open.slot.tid())
+                    || stand_ins::hide(open.slot, Snapshot::new((*open.scan).rs_snapshot))
+                {
                     continue;
                 }
                 copy(open.slot, into, &open.column_map);
@@ -102,21 +92,14 @@ impl Rows {
 }
 
 impl Open {
-    unsafe fn new(
-        delta: pg_sys::Oid,
-        own_columns: usize,
-        node: Tree<'_, pg_sys::ForeignScanState>,
-        keys: Keys,
-    ) -> Self {
+    unsafe fn new(delta: pg_sys::Oid, node: Tree<'_, pg_sys::ForeignScanState>, keys: Keys) -> Self {
         let estate = node.plan_state().estate();
         let foreign_table = node.scan_state().relation().expect("the scan is of one foreign table");
         // SAFETY: the executor keeps its memory and its snapshot until `close` has released these objects.
         estate.memory().run(|| unsafe {
             let delta = Rel::new(pg_sys::table_open(delta, pg_sys::AccessShareLock as i32));
-            let column_map = column_map(foreign_table.descriptor(), delta.descriptor(), own_columns);
-            if own_columns == 0 {
-                super::layout::require_same_types(foreign_table, delta, &column_map).or_raise();
-            }
+            let column_map = column_map(foreign_table.descriptor(), delta.descriptor(), 0);
+            require_same_types(foreign_table, delta, &column_map).or_raise();
             let scan = heap_part::begin_scan(delta, estate.snapshot(), &mut keys(&column_map));
             let slot = Slot::new(pg_sys::table_slot_create(delta.as_ptr(), std::ptr::null_mut()));
             Self { delta, scan, slot, column_map }

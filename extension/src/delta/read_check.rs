@@ -13,7 +13,7 @@ use coldfront_core::{frame::Scope, ident::TableRef};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{base_snapshots, conflicts, legacy_drains, overlay::Source, search};
+use super::{base_snapshots, conflicts, overlay::Source, search};
 use crate::{
     catalog::table::Table,
     engine::{session, version::Version},
@@ -81,7 +81,7 @@ impl ReadCheck {
             Some(table) => Version::of_snapshot(session::with(|s| s.served_snapshot(&table))?),
             None => self.version,
         };
-        legacy_drains::refuse_drained_rows(&self.table, self.foreign_table, self.delta)?;
+        Table::of(self.foreign_table).iter().try_for_each(Table::require_real_table)?;
         if self.may_have_changes
             && !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?
             && conflicts::are_possible(self.delta, snapshot)

@@ -2,14 +2,11 @@
 
 use pgrx::pg_sys::{self};
 
-use crate::{
-    catalog::real_tables,
-    pg::{
-        catalog,
-        handles::{Rel, Stored as _},
-        node,
-        tree::{Builder, Tree, Walk},
-    },
+use crate::pg::{
+    catalog,
+    handles::{Rel, Stored as _},
+    node,
+    tree::{Builder, Tree, Walk},
 };
 
 /// Returns a query on a relation with an empty select list. It needs no privileges, so its permission entry lasts only
@@ -88,37 +85,6 @@ pub fn generation_expression<'a>(_build: Builder<'a>, table: Rel<'_>, number: i1
         ((*collated).arg, (*collated).collOid, (*collated).location) = (found.cast(), collation, -1);
         Tree::new(collated.cast())
     }
-}
-
-/// Makes the query of a view select from the foreign table instead of the base table, with the same privileges. That saves a
-/// level of subquery. Returns `None`, and changes nothing, unless the query only selects columns.
-pub fn bypass_base_table(query: Tree<pg_sys::Query>, foreign_table: pg_sys::Oid) -> Option<()> {
-    let [entry] = query.rtable().exactly()?;
-    (query.where_clause().is_none() && query.having_qual().is_none() && real_tables::is_base_table(entry.relid()))
-        .then_some(())?;
-    let cold = empty_query(query.builder(), foreign_table);
-    let counterpart = |target: Tree<pg_sys::TargetEntry>| {
-        let var = target.expr().downcast::<pg_sys::Var>()?;
-        (var.varlevelsup() == 0 && var.varattno() > 0).then_some(())?;
-        column(query.builder(), foreign_table, &catalog::column_name(entry.relid(), var.varattno()))
-            .filter(|cold| cold.vartype() == var.vartype())
-    };
-    let columns = query.target_list().iter().map(counterpart).collect::<Option<Vec<_>>>()?;
-    let (former, access) =
-        (query.permissions_of(entry).expect("a table has a permission entry"), cold.rteperminfos().at(0));
-    access.set_required_perms(former.required_perms());
-    access.set_check_as_user(former.check_as_user());
-    let (targets, query, access) = (query.target_list(), query.as_ptr(), access.as_ptr());
-    // SAFETY: the query's only entry is replaced together with its outputs, which keep their types.
-    unsafe {
-        for (target, column) in targets.iter().zip(columns) {
-            let member = i32::from(column.varattno()) - pg_sys::FirstLowInvalidHeapAttributeNumber;
-            (*target.as_ptr()).expr = column.as_ptr().cast();
-            (*access).selectedCols = pg_sys::bms_add_member((*access).selectedCols, member);
-        }
-        ((*query).rtable, (*query).rteperminfos) = (cold.rtable().as_ptr(), cold.rteperminfos().as_ptr());
-    }
-    Some(())
 }
 
 /// Makes an entry a subquery. Like that of a view, it keeps its relation for privileges, locks and invalidation.

@@ -48,7 +48,7 @@ pub fn decoupled(view: pg_sys::Oid) -> Result<Table> {
             ),
             "Use point-in-time recovery, or read a snapshot of the cold tier with coldfront.query().",
         )),
-        entry => Ok(entry),
+        entry => entry.require_converted().map(|()| entry),
     }
 }
 
@@ -133,12 +133,11 @@ fn replace(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>, index
     unsafe {
         pg_sys::AcquireRewriteLocks(rows.as_ptr(), true, false);
         pg_sys::IncrementVarSublevelsUp(point, 1, 0);
-        table_rows::bypass_base_table(rows, cold);
         let clause = node::make::<pg_sys::TableSampleClause>();
         (*clause).tsmhandler = call.funcid();
         (*clause).args = node::list([point]);
         let table = rows.rtable().iter().find(|table| table.relid() == cold);
-        (*table.expect("a decoupled table's view reads its foreign table").as_ptr()).tablesample = clause;
+        (*table.expect("the query reads the foreign table").as_ptr()).tablesample = clause;
         (*rows.as_ptr()).hasSubLinks |= pg_sys::checkExprHasSubLink(point);
 
         (*entry.as_ptr()).functions = std::ptr::null_mut();

@@ -4,15 +4,7 @@ use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum};
 
 static DUMP_COLD_ROWS: GucSetting<Spelling> = GucSetting::<Spelling>::new(Spelling::Auto);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum DumpColdRows {
-    /// Like `On`, except that `--include-foreign-data` may choose the form in which the rows are dumped.
-    Auto,
-    On,
-    Off,
-}
-
-/// The setting was a Boolean in earlier releases, so it accepts the spellings of one.
+/// The spellings of a Boolean, and `auto`, which is the same as `on`.
 #[derive(Clone, Copy, PostgresGucEnum)]
 enum Spelling {
     #[name = c"auto"]
@@ -53,20 +45,16 @@ enum Spelling {
     Zero,
 }
 
-pub fn cold_rows() -> DumpColdRows {
-    use Spelling::{Auto, F, False, N, No, Off, On, One, T, True, Y, Yes, Zero};
-    match DUMP_COLD_ROWS.get() {
-        Auto => DumpColdRows::Auto,
-        On | True | T | Yes | Y | One => DumpColdRows::On,
-        Off | False | F | No | N | Zero => DumpColdRows::Off,
-    }
+pub fn has_cold_rows() -> bool {
+    use Spelling::{F, False, N, No, Off, Zero};
+    !matches!(DUMP_COLD_ROWS.get(), Off | False | F | No | N | Zero)
 }
 
 pub(super) fn register() {
     GucRegistry::define_enum_guc(
         c"coldfront.dump_cold_rows",
         c"Sets whether pg_dump and pg_dumpall include the rows that are stored in Iceberg.",
-        c"With \"off\", they only refer to them. Unlike \"on\", \"auto\" can be combined with --include-foreign-data.",
+        c"With \"off\", they only refer to them. \"auto\" is the same as \"on\".",
         &DUMP_COLD_ROWS,
         GucContext::Userset,
         GucFlags::default(),

@@ -2,7 +2,6 @@
 
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum};
 
-static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static UNCHECKED_KEYS: GucSetting<bool> = GucSetting::<bool>::new(false);
 static COPY_FILES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static DEFER_DEFAULTS: GucSetting<bool> = GucSetting::<bool>::new(false);
@@ -23,10 +22,6 @@ pub fn defers_defaults() -> bool {
 
 pub fn copies_files() -> bool {
     COPY_FILES.get()
-}
-
-pub fn creates_real_tables() -> bool {
-    REAL_TABLES.get()
 }
 
 pub fn unchecked_keys() -> bool {
@@ -57,15 +52,6 @@ pub(super) fn init() {
         c"With \"lake\", one transaction at a time can change cold rows, and other engines see its changes at \
           COMMIT. In a mesh, the path is always \"lake\".",
         &PARTITIONED_WRITE_PATH,
-        GucContext::Userset,
-        GucFlags::default(),
-    );
-    GucRegistry::define_bool_guc(
-        c"coldfront.real_tables",
-        c"Makes USING iceberg create a table instead of a view.",
-        c"Such a table can have keys, triggers and row security. The setting also controls whether an upgrade \
-          converts views to tables.",
-        &REAL_TABLES,
         GucContext::Userset,
         GucFlags::default(),
     );

@@ -8,7 +8,7 @@
 mod authentication;
 mod decoding;
 mod executor_end;
-mod executor_run;
+mod executor_finish;
 mod executor_start;
 mod explain;
 mod function_calls;
@@ -34,7 +34,7 @@ pub unsafe fn install() {
         planner::install();
         permissions::install();
         executor_start::install();
-        executor_run::install();
+        executor_finish::install();
         executor_end::install();
         explain::install();
         function_calls::install();

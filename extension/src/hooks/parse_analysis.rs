@@ -1,12 +1,10 @@
-//! The parse analysis hook, which redirects writes from a foreign table to its real table, completes
-//! statements that use the rows of raw SQL, and adjusts the queries of pg_dump.
+//! The parse analysis hook, which completes statements that use the rows of raw SQL, and adjusts the queries of pg_dump.
 
 use pgrx::pg_sys;
 
 use crate::{
-    ddl::{dump_catalogs, former_names, hidden_names},
+    ddl::{dump_catalogs, hidden_names, views},
     delta::heap_part,
-    legacy::older_views,
     pg::{gate, tree::Tree, triggers},
     pushdown::raw_calls::values,
     rollup,
@@ -30,11 +28,8 @@ unsafe extern "C-unwind" fn analyzed(
         if heap_part::is_in_dump() {
             dump_catalogs::analyzed(pstate, query);
         }
-        if former_names::may_write_to_foreign_table(query) {
-            former_names::redirect_writes(query);
-        }
-        if older_views::target(query, b'v').is_some() {
-            older_views::refuse_tiered_target(query);
+        if views::is_target(query) {
+            views::before_write(query);
         }
         if gate::is_analyzing((*pstate).p_sourcetext) {
             gate::after_analysis(query, rollup::access::is_withheld_from_work);

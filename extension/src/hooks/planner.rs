@@ -87,11 +87,9 @@ fn plan(mut statement: Statement) -> *mut pg_sys::PlannedStmt {
 
     // Rewrite the statement, so that it names the tables that it really reads and writes.
     statement.rewrite_catalog_queries();
-    statement.convert_legacy_views();
     statement.inline_functions_in_from();
     statement.defer_rollup_queries();
     statement.prepare_real_tables();
-    statement.override_identity_values();
 
     // Decide which tables keep their own scans and indexes, and which are read through the engine.
     statement.try_plan_without_pushdown();

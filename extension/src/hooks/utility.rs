@@ -5,8 +5,8 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{registry, table_changes},
     ddl::{
-        base_names, copy_cold, dispatch, files, hidden_names, indexes, part_access, real_tables, reassign, restore,
-        restore_labels, rights, spock, targets, time_travel_grants, views,
+        dispatch, files, hidden_names, indexes, part_access, real_tables, reassign, restore, restore_labels, rights,
+        spock, targets, time_travel_grants,
     },
     delta::{heap_part, tokens},
     pg::{
@@ -138,12 +138,9 @@ unsafe extern "C-unwind" fn process_utility(
             finish();
             return;
         }
-        let (to_hide, load, transfer, copy) = ((*plan).to_hide, (*plan).load, (*plan).transfer, (*plan).copy_cold);
-        if copy.is_some() || !transfer.is_null() {
-            let copied = base_names::reporting_views(|| match copy {
-                Some(copy) => copy_cold::run(copy, query_string),
-                None => files::run(transfer, query_string),
-            });
+        let (load, transfer) = ((*plan).load, (*plan).transfer);
+        if !transfer.is_null() {
+            let copied = files::run(transfer, query_string);
             if let Some(completion) = completion.as_mut() {
                 completion.commandTag = pg_sys::CommandTag::CMDTAG_COPY;
                 completion.nprocessed = copied;
@@ -153,9 +150,6 @@ unsafe extern "C-unwind" fn process_utility(
         }
         dispatch::after(plan);
         finish();
-        if let Some(to_hide) = to_hide {
-            views::hide(&to_hide);
-        }
         if !load.is_null() {
             files::create::load(load);
         }

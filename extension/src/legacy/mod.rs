@@ -1,4 +1,6 @@
-//! What earlier releases left in a database. The SQL that converts it is in `sql/legacy/`.
+//! The functions in C that `coldfront.convert_older_tables()` needs. The rest of it is in `sql/legacy/`.
+//!
+//! No other module may call this one. They know only that a table can [await its conversion](crate::catalog::table::Table::awaits_conversion).
 
-pub mod older_sql;
-pub mod older_views;
+mod foreign_keys;
+mod undrained_rows;

@@ -10,7 +10,7 @@ use pg_sys::{ShmemVariableCache as TransamVariables, VariableCacheData as Transa
 use pg_sys::{TransamVariables, TransamVariablesData};
 use pgrx::pg_sys;
 
-pub use executor::{BitmapFilter, ExecutorRunHook, executor_run_hook, index_beginscan, next_in_bitmap, run_executor};
+pub use executor::{BitmapFilter, index_beginscan, next_in_bitmap, run_executor};
 
 /// The attributes of `pg_database` and `pg_collation` that hold an ICU locale.
 #[cfg(feature = "pg16")]

@@ -87,8 +87,7 @@ fn check_source(access: Tree<pg_sys::RTEPermissionInfo>) -> Checked<()> {
         // ColdFront writes its own tables without triggers, as PostgreSQL does its catalogs.
         b'r' | b'p' => is_permanent && source.to_u32() >= pg_sys::FirstNormalObjectId && !own_tables::is_own(source),
         b'v' => {
-            registry::chain(source).is_some()
-                || Table::of(source).is_some_and(|table| matches!(table.kind, Kind::Decoupled | Kind::ReadOnly))
+            registry::chain(source).is_some() || Table::of(source).is_some_and(|table| table.kind == Kind::ReadOnly)
         }
         _ => false,
     };

@@ -68,6 +68,7 @@ impl Input {
     }
 
     pub fn leaves(&self) -> Vec<Oid> {
+        // A view that awaits its conversion can be written.
         let root = Table::of(self.root).filter(|_| catalog::relation_kind(self.root) == b'v');
         let base = root.filter(|view| view.kind == Kind::Decoupled).and_then(|view| view.real_table);
         let mut tree = catalog::with_descendants(base.unwrap_or(self.root), pg_sys::NoLock);

@@ -68,15 +68,3 @@ fn _release_relation(relation: pg_sys::Oid) {
         unsafe { internals::forget_creation(opened) };
     });
 }
-
-/// Copies the undrained rows of a former delta or base table to a new real table.
-#[pg_extern]
-fn _adopt_delta(table: pg_sys::Oid, former_delta: pg_sys::Oid) {
-    // The rows are copied without any check of their types.
-    if !privilege::is_superuser() {
-        Error::value("42501", "coldfront: must be superuser to convert a delta").raise();
-    }
-    lock(table);
-    let stubs = Table::foreign_table_of(table).and_then(delta::of).expect("the caller has created the delta");
-    delta::adoption::adopt(table, stubs, former_delta).or_raise();
-}

@@ -70,7 +70,7 @@ fn _shown_size(function: Oid, relation: Oid, fork: &str) -> Option<i64> {
         };
         (of_fork, size)
     };
-    // A table that appears as a view has no ctid, so a program that then asks for its first block gets an error.
+    // A read-only table is a view and has no ctid, so a program that then asks for its first block gets an error.
     let is_ours =
         || is_real_table(relation) || (catalog::relation_kind(relation) == b'v' && Table::of(relation).is_some());
     Some(size + if of_fork == 0 && fork == "main" && is_ours() { pg_sys::BLCKSZ.into() } else { 0 })

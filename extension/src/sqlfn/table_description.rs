@@ -40,7 +40,6 @@ fn columns(table: &Table) -> [Option<pg_sys::Datum>; 7] {
         Kind::TieredByRows => "by_rows",
         Kind::TieredByPartitions => "by_partitions",
         Kind::ReadOnly => "read_only",
-        Kind::Legacy => "legacy",
     };
     let [kind, path] = [kind, if table.is_on_path_wal { "wal" } else { "lake" }].map(IntoDatum::into_datum);
     let [foreign_table, real_table] = [table.foreign_table, table.real_table].map(IntoDatum::into_datum);

@@ -70,7 +70,6 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
             refuse_stale_catalogs(table);
             guard::while_suspended(run)
         }
-        "_add_base_table" => guard::while_suspended(run),
         "_delete_expired" | "_delete_overdue" | "_analyze_cold_tier" => run(),
         _ => deny(function),
     }

@@ -98,7 +98,7 @@ impl Tiered {
             Kind::TieredByRows => {
                 RowCutoff::of(table).map(RowCutoff::time).map(|time| (time, time.map_or(0, |time| time.key)))
             }
-            Kind::Decoupled | Kind::ReadOnly | Kind::Legacy => None,
+            Kind::Decoupled | Kind::ReadOnly => None,
         };
         let known = described.derived(|| Self::look_up(table, hot, cold, bound()?));
         let tiered = known.as_deref().filter(|known| known.table == table)?;

@@ -72,8 +72,8 @@ impl RowSender {
     }
 
     /// Creates a sender that inserts rows of the heap table `source`, without their first `skipped` columns.
-    pub fn of_table(cold: ColdTable, source: Rel<'_>, skipped: usize) -> Result<Self> {
-        let columns = targets(source, |attribute| attribute as usize > skipped)?;
+    pub fn of_table(cold: ColdTable, source: Rel<'_>) -> Result<Self> {
+        let columns = targets(source, |_| true)?;
         Ok(Self::new(WritePlan { table: cold.table, relation: cold.relation, kind: ModifyKind::Insert, columns }))
     }
 

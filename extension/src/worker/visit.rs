@@ -15,8 +15,8 @@ use crate::{
 
 /// Any process can commit a prepared transaction, and none of them knows its writes.
 const HAS_PREPARED: &str = "SELECT EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database())";
-/// A restore loads deltas directly, and its views are converted afterwards.
-const IS_RESTORING: &str = "SELECT coldfront._is_being_restored(NULL) OR EXISTS (SELECT FROM coldfront._views_left())";
+/// A restore loads deltas directly, and the tables of an older dump are converted afterwards.
+const IS_RESTORING: &str = "SELECT coldfront._is_being_restored(NULL) OR NOT coldfront._try_to_convert_older_tables()";
 
 #[derive(Default)]
 pub struct Visit {

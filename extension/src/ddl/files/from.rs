@@ -12,7 +12,7 @@ use super::transfer::{Transfer, current};
 use crate::{
     catalog::relocation,
     convert::{column_types, nested},
-    ddl::copy_cold::{self, Target},
+    ddl::files::target::{self, Target},
     engine::file_job::FileJob,
     error::{OrRaise, Result},
     pg::{catalog, client_copy, config, handles::Rel, internals, node, types},
@@ -26,11 +26,11 @@ pub unsafe fn run(transfer: *mut Transfer, target: Target, query_string: *const 
     // SAFETY: `begin` opens the relation and the state, and `end` closes them; an abort releases both.
     unsafe {
         // This checks the privileges and the options before any file is opened.
-        (*transfer).state = copy_cold::begin(&raw const target, Some(read), query_string, &raw mut relation);
+        (*transfer).state = target::begin(&raw const target, Some(read), query_string, &raw mut relation);
         if !open(&mut *transfer, Rel::new(relation), &mut rows) {
-            rows = copy_cold::CopyFrom((*transfer).state);
+            rows = target::CopyFrom((*transfer).state);
         }
-        copy_cold::end(std::mem::take(&mut (*transfer).state), relation);
+        target::end(std::mem::take(&mut (*transfer).state), relation);
     }
     rows
 }
@@ -97,14 +97,9 @@ unsafe fn allow_null_elements(function: &mut pg_sys::FmgrInfo) {
     }
 }
 
-/// Describes the columns with these numbers, under the names that the user sees.
+/// Describes the columns with these numbers.
 fn columns(relation: Rel<'_>, target: Target, numbers: &[i32], are_listed: bool) -> Columns {
-    let (stored, shown) =
-        (catalog::column_names(target.table), catalog::column_names(target.view.unwrap_or(target.table)));
-    let name = |number: i32| {
-        let name = catalog::column_name(target.table, number as i16);
-        stored.iter().position(|other| *other == name).and_then(|at| shown.get(at).cloned()).unwrap_or(name)
-    };
+    let name = |number: i32| catalog::column_name(target.table, number as i16);
     let attribute = |number: i32| relation.descriptor().column(number as i16);
     let column = |number: &i32| Column {
         name: name(*number),

@@ -6,6 +6,7 @@
 pub mod create;
 mod from;
 mod options;
+mod target;
 mod to;
 pub(super) mod transfer;
 
@@ -32,7 +33,9 @@ pub fn handle(plan: &mut Plan) -> bool {
     let statement = plan.edit::<pg_sys::CopyStmt>();
     let options = Options::take(statement).or_raise();
     options.require_privilege().or_raise();
-    let target = statement.is_from().then(|| copy::target(statement));
+    let target = statement
+        .is_from()
+        .then(|| target::Target { statement, table: copy::lock(statement, pg_sys::RowExclusiveLock) });
     if target.is_none() && statement.relation().is_some() {
         copy::select_from_relation(statement);
     }

@@ -7,7 +7,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use super::options::Options;
 use crate::{
-    ddl::copy_cold::Target,
+    ddl::files::target::Target,
     engine::file_job::FileJob,
     error::OrRaise,
     pg::{internals, tree::Tree},

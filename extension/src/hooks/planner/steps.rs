@@ -14,9 +14,8 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::real_tables,
-    ddl::{dump_statistics, identity, replication, shown_catalogs, shown_sizes},
+    ddl::{replication, shown_catalogs, shown_sizes},
     deparse::time_travel,
-    legacy::older_views,
     pg::{
         self, planner,
         tree::{List, Params, Tree},
@@ -105,16 +104,6 @@ impl<'a> Statement<'a> {
         if unsafe { shown_sizes::may_apply(self.query, self.text) } {
             shown_sizes::apply(self.query);
         }
-        if dump_statistics::may_be_restored(self.query) {
-            dump_statistics::skip_for_view(self.query);
-        }
-    }
-
-    /// Converts a view of an earlier release if the statement writes to it.
-    pub fn convert_legacy_views(&mut self) {
-        if older_views::may_be_written(self.query) {
-            older_views::convert_targets(self.query);
-        }
     }
 
     /// Lets the later steps treat the body of a function in FROM like a subquery, and a past state of a table like the
@@ -153,12 +142,6 @@ impl<'a> Statement<'a> {
         } else if ctid_calls::uses_ctid_of_partition(self.query) {
             ctid_calls::prepare(self.query);
         }
-    }
-
-    /// Applies OVERRIDING USER VALUE to the identity columns of views.
-    pub fn override_identity_values(&mut self) {
-        identity::override_user_values(self.query);
-        identity::skip_sequence_privileges(self.query);
     }
 
     /// Plans a copy of a statement that may be short, and compares that plan with the estimated cost of pushdown.

@@ -2,48 +2,6 @@
 
 use pgrx::pg_sys;
 
-/// The part of an `ExecutorRun_hook` that does not depend on its signature, which lost an argument in PostgreSQL 18.
-pub trait ExecutorRunHook {
-    /// Runs a query. `proceed` passes the original arguments to the given hook, or to PostgreSQL if there is none.
-    ///
-    /// # Safety
-    /// Only the hook calls this function.
-    unsafe fn run(proceed: impl Fn(pg_sys::ExecutorRun_hook_type) + Copy);
-}
-
-/// Adapts `H` to this version's signature of `ExecutorRun_hook`.
-///
-/// # Safety
-/// Only the executor calls this function.
-pub unsafe extern "C-unwind" fn executor_run_hook<H: ExecutorRunHook>(
-    description: *mut pg_sys::QueryDesc,
-    direction: pg_sys::ScanDirection::Type,
-    count: u64,
-    #[cfg(not(feature = "pg18"))] once: bool,
-) {
-    unsafe extern "C-unwind" {
-        /// Declared without pgrx's guard, so that errors pass through unchanged.
-        fn standard_ExecutorRun(
-            description: *mut pg_sys::QueryDesc,
-            direction: pg_sys::ScanDirection::Type,
-            count: u64,
-            #[cfg(not(feature = "pg18"))] once: bool,
-        );
-    }
-    // SAFETY: the executor's arguments are passed on unchanged.
-    unsafe {
-        H::run(|next| {
-            next.unwrap_or(standard_ExecutorRun)(
-                description,
-                direction,
-                count,
-                #[cfg(not(feature = "pg18"))]
-                once,
-            );
-        });
-    }
-}
-
 /// Decides which rows [`next_in_bitmap`] leaves out.
 pub trait BitmapFilter {
     /// # Safety

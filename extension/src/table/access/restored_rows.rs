@@ -110,7 +110,7 @@ fn target(table: Rel<'_>, lake: &Rc<Lake>) -> Result<Option<Target>> {
     }
     lake.lock_to_insert(table, true)?;
     replication::log_bypass(&lake.cold.relation);
-    let mut sender = RowSender::of_table(lake.cold.clone(), table, 0)?;
+    let mut sender = RowSender::of_table(lake.cold.clone(), table)?;
     lake.count(0, 0);
     sender.archived_by = Cutoff::key_name(lake.table);
     Ok(Some(Target { sender, hot_rows }))

@@ -187,7 +187,7 @@ pub fn next_blocks(table: Oid, first: u32) -> Result<Step> {
             return Err(inconsistent(table, "its cutoff has moved"));
         };
         let (cutoff, size) = (capture::target(pass.log, cutoff), pass.table.blocks());
-        let (mut sender, mut step) = (RowSender::of_table(lake.cold.clone(), pass.table, 0)?, Step::default());
+        let (mut sender, mut step) = (RowSender::of_table(lake.cold.clone(), pass.table)?, Step::default());
         let mut limit = StepLimit::begin();
         while first + step.blocks < size && !limit.is_reached(step.added) {
             let start = first + step.blocks;

@@ -128,9 +128,6 @@ pub extern "C-unwind" fn expand(
                     }
                     lake => lake
                         .inspect(|_| has_foreign_table = true)
-                        .filter(|lake| {
-                            query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
-                        })
                         .and_then(|lake| cold_rows(query.builder(), table, &lake)),
                 }
             } else if entry.relkind() == b'p' && !entry.inh() {

@@ -15,7 +15,7 @@ use pgrx::{
 
 use super::ctids;
 use crate::{
-    catalog::{real_tables, table::Table},
+    catalog::table::Table,
     deparse::{time_travel, whole_rows},
     pg::{
         catalog,
@@ -111,13 +111,11 @@ fn find_sources(entry: Tree<RangeTblEntry>, sources: &mut Vec<pg_sys::Oid>) -> b
         && tiers.iter().all(|tier| find_sources(tier, sources))
 }
 
-/// WHERE CURRENT OF cannot name a view, and therefore does not reach its base table.
 fn is_real(source: pg_sys::Oid) -> bool {
-    let tables = match catalog::relation_kind(source) {
-        b'f' => Vec::from_iter(Table::real_table_of(source)),
-        _ => ctids::real_members(source),
-    };
-    tables.into_iter().any(|table| !real_tables::is_base_table(table))
+    match catalog::relation_kind(source) {
+        b'f' => Table::real_table_of(source).is_some(),
+        _ => !ctids::real_members(source).is_empty(),
+    }
 }
 
 /// Returns the number of the first new output.

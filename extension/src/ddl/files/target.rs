@@ -1,16 +1,12 @@
-//! Runs PostgreSQL's COPY FROM on a table that is opened by OID: the base table of a view, or the target of files.
-//!
-//! Users have no access to the schema of a base table. As for INSERT, the user needs privileges on the view, and its owner on
-//! the table. With `security_invoker`, the user needs both.
+//! Prepares PostgreSQL's COPY FROM to read from a callback, which its own entry point cannot do.
 
 use std::{ffi::c_char, ptr::null_mut};
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::identity;
 use crate::{
     error::Error,
-    pg::{catalog, handles::Rel, node, privilege, tree::Tree},
+    pg::{catalog, node, privilege, tree::Tree},
 };
 
 unsafe extern "C-unwind" {
@@ -18,28 +14,12 @@ unsafe extern "C-unwind" {
     pub fn CopyFrom(state: pg_sys::CopyFromState) -> u64;
 }
 
-/// A COPY FROM whose privileges on the view, if there is one, have been checked.
+/// A COPY FROM and its locked table.
 #[derive(Clone, Copy)]
 pub struct Target<'a> {
-    /// A private copy of the statement, with the table's column names.
+    /// A private copy of the statement.
     pub statement: Tree<'a, pg_sys::CopyStmt>,
-    pub view: Option<pg_sys::Oid>,
     pub table: pg_sys::Oid,
-}
-
-/// Runs the COPY and returns the number of rows.
-///
-/// # Safety
-/// No frame between here and PostgreSQL holds a value with a destructor: an error leaves by a long jump.
-pub unsafe fn run(copy: Target, query_string: *const c_char) -> u64 {
-    let mut relation = null_mut();
-    // SAFETY: `begin` opens the relation and the state, and `end` closes them; an abort releases both.
-    unsafe {
-        let state = begin(&raw const copy, None, query_string, &raw mut relation);
-        let rows = CopyFrom(state);
-        end(state, relation);
-        rows
-    }
 }
 
 #[pg_guard]
@@ -64,7 +44,6 @@ pub unsafe extern "C-unwind" fn begin(
         let item = pg_sys::addRangeTableEntryForRelation(parse, relation, lock, alias, false, false);
         let permissions = (*item).p_perminfo;
         (*permissions).requiredPerms = pg_sys::ACL_INSERT.into();
-        (*permissions).checkAsUser = copy.view.map_or(pg_sys::InvalidOid, privilege::role_of_view);
         for column in node::integers(pg_sys::CopyGetAttnums((*relation).rd_att, relation, statement.attlist)) {
             let member = column - pg_sys::FirstLowInvalidHeapAttributeNumber;
             (*permissions).insertedCols = pg_sys::bms_add_member((*permissions).insertedCols, member);
@@ -77,9 +56,7 @@ pub unsafe extern "C-unwind" fn begin(
             Error::refused("0A000", message, "Use INSERT statements instead.").raise();
         }
         let pg_sys::CopyStmt { filename, is_program, attlist, options, .. } = *statement;
-        let begin =
-            || pg_sys::BeginCopyFrom(parse, relation, filter.cast(), filename, is_program, source, attlist, options);
-        if copy.view.is_some() { identity::with_unchecked_defaults(Rel::new(relation), begin) } else { begin() }
+        pg_sys::BeginCopyFrom(parse, relation, filter.cast(), filename, is_program, source, attlist, options)
     }
 }
 

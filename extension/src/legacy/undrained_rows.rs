@@ -1,37 +1,40 @@
-//! Copies the undrained rows of a view to its new real table. They are in its base table, or in the delta of an earlier release.
+//! Copies the undrained rows of a view to its new real table.
+//!
+//! From release 0.3.0 on, they are in the view's base table. Up to 0.2.0, they are in its delta, after the internal
+//! columns and with positive numbers. Such a row is also the tombstone of the cold row that it replaces, if any.
 
-use pgrx::pg_sys;
+use pgrx::{pg_extern, pg_sys};
 
-use super::{
-    bulk, heap_part,
-    layout::{self, OWN_COLUMNS, column_map},
-    lookup, read, row_identity,
-    stubs::{Location, Stubs},
-};
 use crate::{
     catalog::{real_tables, table::Table},
-    error::{OrRaise, Result},
+    delta::{
+        self, heap_part,
+        layout::{self, OWN_COLUMNS, column_map},
+        read, row_identity,
+        stubs::{Location, Stubs},
+    },
+    error::{Error, OrRaise, Result},
     pg::{
         handles::{OpenRel, OwnedSlot, Slot, SlotKind},
         locks,
         memory::RowMemory,
-        xact,
+        privilege, xact,
     },
 };
 
-/// Locks a view and its tables, which no running statement of this session may use.
-pub fn prepare(entry: &Table) {
-    locks::relation_xact(entry.view());
-    for table in Table::real_table_of(entry.cold()).into_iter().chain([entry.cold()]) {
-        OpenRel::open(table, pg_sys::AccessExclusiveLock).get().check_not_in_use(c"ALTER TABLE");
+#[pg_extern]
+fn _adopt_delta(table: pg_sys::Oid, former_delta: pg_sys::Oid) {
+    // The rows are copied without any check of their types.
+    if !privilege::is_superuser() {
+        Error::value("42501", "coldfront: must be superuser to convert a delta").raise();
     }
-    if let Some(delta) = lookup::of(entry.cold()) {
-        xact::with_snapshot(|| bulk::settle(delta)).or_raise();
-    }
+    locks::relation_xact(table);
+    let stubs = Table::foreign_table_of(table).and_then(delta::of).expect("the caller has created the delta");
+    adopt(table, stubs, former_delta).or_raise();
 }
 
 /// The table has no indexes, and the caller has locked all three relations. The changes keep their numbers.
-pub fn adopt(table: pg_sys::Oid, stubs: pg_sys::Oid, former_delta: pg_sys::Oid) -> Result<()> {
+fn adopt(table: pg_sys::Oid, stubs: pg_sys::Oid, former_delta: pg_sys::Oid) -> Result<()> {
     let (lock, mut memory) = (pg_sys::RowExclusiveLock, RowMemory::new());
     let (table, former) = (OpenRel::open(table, lock), OpenRel::open(former_delta, lock));
     let (table, former) = (table.get(), former.get());
@@ -40,7 +43,7 @@ pub fn adopt(table: pg_sys::Oid, stubs: pg_sys::Oid, former_delta: pg_sys::Oid) 
     let (row, command) = (OwnedSlot::new(table.descriptor(), SlotKind::Virtual), xact::writing_command());
     let adopt_row = |stubs: &Stubs<'_>, source: Slot<'_>| {
         source.deform_all();
-        let successor = (is_base_table || layout::is_row(source)).then(|| {
+        let successor = (is_base_table || layout::number(source) > 0).then(|| {
             // SAFETY: a delta has the base types of the table's columns, whose values are the same, and the slot has the
             // table's row type.
             let stored = unsafe {
