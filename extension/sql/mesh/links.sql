@@ -114,7 +114,7 @@ BEGIN
 END
 $$;
 
--- Describes this server to another one. Releases before 0.3.0 return only the first four keys.
+-- Describes this server to another one.
 CREATE OR REPLACE FUNCTION coldfront._introduce() RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object('node', coldfront._node(), 'warehouse', current_setting('coldfront.warehouse'),
@@ -164,15 +164,11 @@ $$;
 --   rival       It reaches another server as p_node.
 --   copy        It reaches no server as p_node, and last knew another one.
 --   unknown     It has no peer p_node.
-CREATE OR REPLACE FUNCTION coldfront._standing(p_name text, p_dsn text, p_peer jsonb, p_node integer) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._standing(p_name text, p_dsn text, p_node integer) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_member jsonb;
 BEGIN
-    -- A peer that has not been updated cannot tell.
-    IF NOT p_peer ? 'server' THEN
-        RETURN 'member';
-    END IF;
     v_member := coldfront._ask_peer(p_name, p_dsn, format('SELECT coldfront._member_at(%s)', p_node),
                                     coldfront._peer_window() + '10s');
     RETURN CASE WHEN v_member IS NULL THEN 'unknown'
@@ -325,7 +321,7 @@ BEGIN
     IF v_link.linked_as <> coldfront._owner_id() THEN
         PERFORM coldfront._loopback('SELECT coldfront._skip_used_values(iceberg_table) FROM coldfront.tiered_views');
     END IF;
-    IF NOT v_is_new AND p_peer ? 'server'
+    IF NOT v_is_new
        AND (v_is_used IS NULL OR v_link.server <> p_peer ->> 'server' OR v_link.linked_as <> coldfront._owner_id()
             OR v_link.standing IN ('rival', 'copy')
             -- One of the two ends has a connection that the other has not had for some time.

@@ -53,9 +53,6 @@ $$;
 COMMENT ON FUNCTION coldfront.ensure_replicated IS
     'Creates the publications that the peers in a mesh subscribe to, and joins the servers to which Spock subscribes';
 
--- Earlier versions had these functions.
-DROP FUNCTION IF EXISTS coldfront._mesh_join_here(integer, text, text, text, bigint), coldfront._check_mesh_sequences();
-
 -- Raises an error if a different, reachable server already uses this node number. The number of an unreachable server
 -- can be reused.
 CREATE OR REPLACE FUNCTION coldfront._refuse_taken_node(p_node integer, p_name text, p_identity text) RETURNS void
@@ -126,7 +123,7 @@ BEGIN
     ELSIF EXISTS (SELECT FROM coldfront.mesh_servers WHERE name = p_name AND node <> v_node) THEN
         RAISE EXCEPTION 'coldfront: another member of the mesh is already named %', quote_ident(p_name)
             USING ERRCODE = '42710', HINT = 'Choose another name, or remove that member with coldfront.mesh_leave().';
-    ELSIF coldfront._standing(p_name, p_dsn, v_peer, coldfront._node()) = 'rival' THEN
+    ELSIF coldfront._standing(p_name, p_dsn, coldfront._node()) = 'rival' THEN
         RAISE EXCEPTION 'coldfront: coldfront.node is % on both this server and another peer of server %',
             coldfront._node(), quote_ident(p_name)
             USING ERRCODE = '55000',
@@ -153,12 +150,7 @@ BEGIN
         RETURN;
     END IF;
     PERFORM coldfront._lock_link(v_node);
-    -- Before release 0.6.0, ensure_replicated() did the work of _prepare_mesh().
-    PERFORM coldfront._ask_peer(
-        p_name, p_dsn,
-        CASE coldfront._ask_peer(p_name, p_dsn, 'SELECT count(to_regproc(''coldfront._prepare_mesh''))')
-            WHEN '1' THEN 'SELECT coldfront._prepare_mesh()' ELSE 'SELECT coldfront.ensure_replicated()' END,
-        '10 min');
+    PERFORM coldfront._ask_peer(p_name, p_dsn, 'SELECT coldfront._prepare_mesh()', '10 min');
     PERFORM coldfront._loopback('SELECT coldfront._prepare_mesh()');
     -- The comment in the statement keeps it out of the log.
     PERFORM coldfront._loopback(format('/* mesh_join */ ALTER SUBSCRIPTION coldfront_%s CONNECTION %L', v_node, p_dsn))
@@ -274,9 +266,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._is_replaced_at(p_node integer) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN m.standing IN ('rival', 'copy') THEN true
-                ELSE coldfront._standing(a.name, a.dsn,
-                                         coldfront._ask_peer(a.name, a.dsn, 'SELECT coldfront._introduce()')::jsonb,
-                                         a.own_node) IN ('rival', 'copy') END
+                ELSE coldfront._standing(a.name, a.dsn, a.own_node) IN ('rival', 'copy') END
       FROM coldfront._mesh_addresses() AS a
       JOIN coldfront.mesh_servers AS m USING (node)
      WHERE a.node = p_node;
@@ -301,14 +291,6 @@ BEGIN
                 PERFORM coldfront._ask_peer(v_peer.name, v_peer.dsn,
                                             format('SELECT coldfront._mesh_part(%s)', v_peer.own_node),
                                             2 * coldfront._peer_window() + '20s');
-                -- A peer that has not been updated keeps the slot.
-                PERFORM coldfront._mesh_part(v_peer.node);
-                PERFORM coldfront._ask_peer(v_peer.name, v_peer.dsn,
-                                            format('SELECT pg_drop_replication_slot(slot_name) '
-                                                   'FROM pg_replication_slots '
-                                                   'WHERE slot_name = coldfront._slot_name(%s)',
-                                                   v_peer.own_node));
-                CONTINUE;
             END IF;
         EXCEPTION WHEN sqlclient_unable_to_establish_sqlconnection THEN
             RAISE WARNING '%', SQLERRM

@@ -67,7 +67,7 @@ BEGIN
             RAISE EXCEPTION 'its connection string reaches %',
                 CASE WHEN v_peer -> 'is_standby' = 'true' THEN 'a standby' ELSE 'node ' || (v_peer ->> 'node') END;
         END IF;
-        v_standing := coldfront._standing(v_link.name, v_link.dsn, v_peer, v_link.own_node);
+        v_standing := coldfront._standing(v_link.name, v_link.dsn, v_link.own_node);
         -- The absence of the member does not make a copy its successor.
         IF v_link.standing IN ('rival', 'copy') AND v_standing <> 'member' THEN
             v_standing := v_link.standing;
@@ -85,15 +85,13 @@ BEGIN
                     v_link.own_node, coldfront._node();
             END IF;
             v_peer := coldfront._ask_peer(v_link.name, v_link.dsn, 'SELECT coldfront._introduce()');
-            v_works := v_works
-                       AND (NOT v_peer ? 'server'
-                            OR v_peer -> 'slots' -> coldfront._node()::text IS NOT DISTINCT FROM 'true');
+            v_works := v_works AND v_peer -> 'slots' -> coldfront._node()::text IS NOT DISTINCT FROM 'true';
             PERFORM coldfront._subscribe(v_link.name, v_link.dsn, v_peer);
             -- The peer repairs the other direction.
             -- Its loopback connection, which it needs to answer claims, is tested too.
             PERFORM coldfront._ask_peer(v_link.name, v_link.dsn,
                                         format('SELECT coldfront._loopback(%L)',
-                                               CASE WHEN v_link.sender IS NULL AND v_peer ? 'server'
+                                               CASE WHEN v_link.sender IS NULL
                                                     THEN 'SELECT coldfront._start_mesh_repair()'
                                                     ELSE 'SELECT 1' END));
         ELSE

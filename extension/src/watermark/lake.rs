@@ -227,6 +227,6 @@ fn unreachable_rows() -> Error {
         sqlstate::NOT_IN_PREREQUISITE_STATE,
         "coldfront: the watermark was issued by another server and covers rows that were not in the lake yet",
         "Read on that server or one of its standbys. Other servers can wait for such rows only if both use a REST \
-         catalog and release 0.3.0 or later.",
+         catalog.",
     )
 }
