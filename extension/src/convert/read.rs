@@ -245,13 +245,7 @@ fn same_layout(array: &ArrayRef, ty: ColumnType) -> bool {
 /// Parses the canonical 36-character form.
 fn uuid(text: &str) -> Option<[u8; 16]> {
     let mut out = [0u8; 16];
-    let mut digits = text.bytes().filter(|b| *b != b'-');
-    for byte in &mut out {
-        let high = (digits.next()? as char).to_digit(16)?;
-        let low = (digits.next()? as char).to_digit(16)?;
-        *byte = (high << 4 | low) as u8;
-    }
-    digits.next().is_none().then_some(out)
+    hex::decode_to_slice(text.replace('-', ""), &mut out).ok().map(|()| out)
 }
 
 /// PostgreSQL text cannot hold U+0000, which other writers of the lake may have stored.

@@ -76,7 +76,7 @@ pub fn new_password() -> (String, String) {
     if !process::fill_randomly(&mut random) {
         pgrx::error!("could not generate a random password");
     }
-    let password = random.map(|byte| format!("{byte:02x}")).concat();
+    let password = hex::encode(random);
     let text = CString::new(password.as_str()).unwrap_or_default();
     // SAFETY: the argument and the result are NUL-terminated, and the guard turns an ERROR into a panic.
     let verifier =
