@@ -33,19 +33,18 @@ mapfile -t parts < <(grep '^[^#]' "$ROOT/extension/sql/order.txt")
 # pg_dump fetches the source of these functions, and fails if the client's encoding lacks one of its characters.
 sed 's/…/.../g' -- "${parts[@]/#/"$ROOT/extension/sql/"}" >"$scripts/$version"
 
-# Each release has one migration, named FROM--TO. The loop goes from the newest to the oldest.
-later=()
-for step in $(basename -s .sql "$ROOT"/extension/upgrade/*.sql | sort --version-sort --reverse); do
-    release=${step%--*} migration=$ROOT/extension/upgrade/$step.sql
-    gzip -dc "$ROOT/tests/data/coldfront--$release.sql.gz" >"$scripts/$release"
-    # The update to the current version runs no frozen script, so that it always has the newest conversions.
-    later=("$migration" "${later[@]}")
-    cat -- "${later[@]}" "$scripts/$version" >"$scripts/$release--$version"
-    # PostgreSQL takes the shortest path, so only UPDATE TO an older version uses the steps between releases.
-    cat -- "$migration" "$scripts/${step#*--}" >"$scripts/$step"
-done
-# The build of an earlier version has left update scripts that this one does not have.
-for script in "$extension_dir"/coldfront--*--*.sql; do
+# The update from each release is one script; see extension/upgrade/migration.sql.
+upgrade=$ROOT/extension/upgrade
+headers=$(grep -Pzo '(?ms)^CREATE OR REPLACE \K(FUNCTION|PROCEDURE) coldfront\..*?(?=\sLANGUAGE )' "$scripts/$version" | tr '\0' ';')
+while read -r release; do
+    {
+        echo "SET LOCAL coldfront_update.release = '$release';"
+        echo "SET LOCAL coldfront_update.headers = \$headers\$$headers\$headers\$;"
+        cat -- "$upgrade"/{migration,changed_routines}.sql "$scripts/$version" "$upgrade/obsolete_routines.sql"
+    } >"$scripts/$release--$version"
+done <"$upgrade/releases.txt"
+# The build of another version has left scripts that this one does not have.
+for script in "$extension_dir"/coldfront--*.sql; do
     [ -e "$scripts/$(basename -s .sql "${script##*/coldfront--}")" ] || rm -f "$script"
 done
 for script in "$scripts"/*; do

@@ -32,11 +32,9 @@ done
 # The scripts are named one by one, because the installation may still have those of another branch.
 version=$(extension_version)
 put share/extension "$from"/share/extension/coldfront{.control,"--$version.sql"}
-for step in $(basename -s .sql "$ROOT"/extension/upgrade/*.sql); do
-    for name in "${step%--*}" "$step" "${step%--*}--$version"; do
-        put share/extension "$from/share/extension/coldfront--$name.sql"
-    done
-done
+while read -r release; do
+    put share/extension "$from/share/extension/coldfront--$release--$version.sql"
+done <"$ROOT/extension/upgrade/releases.txt"
 
 doc=share/doc/coldfront
 put $doc "$ROOT"/{README,SECURITY}.md

@@ -104,13 +104,6 @@ def test_the_threshold_counts_written_rows(db):
     same(db)
 
 
-def test_delta_statement_rows_overrides_the_threshold(db):
-    for first, rows, in_delta in ((5001, 10, 0), (6001, 0, 50), (7001, -1, 100)):
-        both(db, f"SET coldfront.delta_statement_rows = {rows}", load(first, 50))
-        assert undrained(db) == in_delta
-    same(db)
-
-
 def test_create_table_as_writes_little_wal(db):
     (start,) = db.execute("SELECT pg_current_wal_insert_lsn()").fetchone()
     db.execute("BEGIN; CREATE TABLE made USING iceberg AS SELECT g, repeat('x', 900) FROM generate_series(1, 10000) AS g")

@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
+import stored
 from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
@@ -44,10 +45,9 @@ def test_domains_that_refuse_null(db, name):
         db.execute("SELECT coldfront.drain('d')")
 
 
-def test_an_extension_update_removes_domains_from_deltas(bare, db):
-    db.execute("CREATE DATABASE released")
-    with bare.connect(dbname="released") as old:
-        old.execute("CREATE EXTENSION coldfront VERSION '0.2.0'; SET search_path = public")
+def test_an_extension_update_removes_domains_from_deltas():
+    with stored.embedded("0.2.0") as server, server.connect() as old:
+        old.execute("SET search_path = public")
         old.execute("CREATE DOMAIN code AS char(4) NOT NULL; CREATE DOMAIN short AS varchar(5) NOT NULL")
         # This library creates no table for an older extension, so the test creates the parts that the update reads.
         delta = 'coldfront_delta."public.d"'

@@ -34,43 +34,27 @@ UNION ALL SELECT format('dumped %s %s', c.id::regclass, c.filter)
     FROM pg_extension, unnest(extconfig, extcondition) AS c (id, filter) WHERE extname = 'coldfront'
 """
 
-# A function's result and its arguments' names are part of it: CREATE OR REPLACE changes neither.
-_FUNCTIONS = """
-SELECT p.oid::regprocedure::text, format('(%s) %s %s', pg_get_function_arguments(p.oid), pg_get_function_result(p.oid), p.prokind)
-  FROM pg_depend AS d JOIN pg_proc AS p ON p.oid = d.objid
- WHERE d.classid = 'pg_proc'::regclass AND d.deptype = 'e'
-   AND d.refclassid = 'pg_extension'::regclass AND d.refobjid = (SELECT oid FROM pg_extension WHERE extname = 'coldfront')
-"""
-
 
 def objects(db: psycopg.Connection) -> list[str]:
     db.execute("SET search_path = pg_catalog")
     return sorted(row[0] for row in db.execute(_OBJECTS))
 
 
-def _functions(db: psycopg.Connection) -> dict[str, str]:
-    db.execute("SET search_path = pg_catalog")
-    return dict(db.execute(_FUNCTIONS).fetchall())
-
-
 def renew(db: psycopg.Connection, fresh: psycopg.Connection, extensions: Path, scratch: Path) -> list[str]:
-    """Runs the installation script over objects of the same version; returns what then differs from a fresh database, and undoes it.
+    """Runs an update script over objects of the same version; returns what then differs from a fresh database, and undoes it.
 
     PostgreSQL updates to another version only, so it goes by way of one that is none, in a directory of its own."""
     version = fresh.execute("SELECT extversion FROM pg_extension WHERE extname = 'coldfront'").fetchone()[0]
-    if db.execute("SELECT FROM pg_proc WHERE oid = to_regprocedure('duckdb.query(text)') AND prorettype = 'jsonb'::regtype").rowcount:
-        fresh.execute("SELECT coldfront.set_typed_rows(false)")
-    wanted, functions = objects(fresh), _functions(fresh)
+    wanted = objects(fresh)
     steps = scratch / "extension"
     steps.mkdir(parents=True, exist_ok=True)
     shutil.copy(extensions / "coldfront.control", steps)
     (steps / f"coldfront--{version}--renewed.sql").touch()
-    shutil.copy(extensions / f"coldfront--{version}.sql", steps / f"coldfront--renewed--{version}.sql")
+    # The first line of an update script names the release that it starts from.
+    _, script = max(extensions.glob(f"coldfront--*--{version}.sql")).read_text().split("\n", 1)
+    (steps / f"coldfront--renewed--{version}.sql").write_text(f"SET LOCAL coldfront_update.release = '{version}';\n{script}")
     try:
         with db.transaction():
-            for function in [name for name, form in _functions(db).items() if functions.get(name) != form]:
-                db.execute(f"ALTER EXTENSION coldfront DROP FUNCTION {function}")
-                db.execute(f"DROP FUNCTION {function}")
             db.execute("SELECT set_config('extension_control_path', %s, true)", [f"{scratch}:$system"])
             for step in ("renewed", version):
                 db.execute(f"ALTER EXTENSION coldfront UPDATE TO '{step}'")

@@ -27,10 +27,7 @@ SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0"}
 BUCKET_NAME = "stored"
 BUCKET = f"s3://{BUCKET_NAME}/cold"
 # The versions that have been released, oldest first.
-RELEASES = sorted(
-    (path.name.removeprefix("coldfront--").removesuffix(".sql.gz") for path in (REPO / "tests/data").glob("coldfront--*.sql.gz")),
-    key=lambda version: [int(part) for part in version.split(".")],
-)
+RELEASES = (REPO / "extension/upgrade/releases.txt").read_text().split()
 
 
 def archive(kind: str, version: str) -> Path:
@@ -43,6 +40,13 @@ def dump(version: str) -> Path:
 
 def custom_dump(version: str) -> Path:
     return REPO / f"tests/data/dump-{version}.pgdump"
+
+
+def pretend_release(db: psycopg.Connection, version: str = RELEASES[-1]) -> None:
+    """Makes a new database await an update. This needs no stored cluster, but its objects remain the current ones."""
+    db.execute("UPDATE pg_extension SET extversion = %s WHERE extname = 'coldfront'", [version])
+    # Sessions remember the version until a relation changes.
+    db.execute("CREATE TEMP TABLE pretended (); DROP TABLE pretended")
 
 
 def differences(db: psycopg.Connection, relation: str) -> list[tuple]:

@@ -92,8 +92,7 @@ def test_the_packages_contain_the_extension_and_the_programs(root: Path, files: 
     control = (REPO / "extension/coldfront.control").read_text()
     version = re.search(r"default_version = '(.*)'", control)[1]
     extension = {f"{SHARE}/extension/{name}" for name in (
-        "coldfront.control", f"coldfront--{version}.sql", *(f"coldfront--{old}{to}.sql" for old in RELEASES for to in ("", f"--{version}")),
-        *(f"coldfront--{path.name}" for path in (REPO / "extension/upgrade").glob("*.sql")))}  # fmt: skip
+        "coldfront.control", f"coldfront--{version}.sql", *(f"coldfront--{old}--{version}.sql" for old in RELEASES))}  # fmt: skip
     assert {path for path in files if path.startswith(f"{SHARE}/extension")} == extension
     assert {path for path in files if path.startswith(SERVER)} == {
         *(f"{SERVER}/bin/{unit}" for unit in UNITS), f"{SERVER}/lib/coldfront.so"}  # fmt: skip

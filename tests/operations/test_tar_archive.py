@@ -16,6 +16,7 @@ import stack
 from bare import Bare
 from conftest import SCRATCH
 from stack import REPO, wait_until
+from stored import pretend_release
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.postgres(18, "extension_control_path")]
 GUIDE = (REPO / "docs/guides/install.md").read_text()
@@ -81,7 +82,8 @@ def test_the_archive_works_through_search_paths(opt: Path, server: Bare) -> None
     with server, server.connect() as admin:
         admin.execute("CREATE DATABASE released")
         with server.connect(dbname="released", options="-c search_path=public") as db:
-            db.execute("CREATE EXTENSION coldfront VERSION '0.3.0'")
+            db.execute("CREATE EXTENSION coldfront")
+            pretend_release(db)
             # This is what the databases of the releases have stored.
             db.execute("UPDATE pg_proc SET probin = '$libdir/coldfront' WHERE probin LIKE '%coldfront'")
             db.execute("ALTER EXTENSION coldfront UPDATE")

@@ -7,6 +7,7 @@ import os
 
 import psycopg
 import pytest
+import stored
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
@@ -86,8 +87,7 @@ def restrict(db: psycopg.Connection, tables: list[str]) -> None:
 def run_archiver(bare: Bare, db: psycopg.Connection) -> None:
     """Runs a pass as a maintenance role."""
     db.execute("SELECT coldfront.grant_maintenance('keeper', 't')")
-    archiver = Archiver(bare, bare.dir)
-    archiver.run(f"{schema_of(db)}.t", COLDFRONT_ARCHIVER_DSN=archiver.dsn.replace(f"{bare.pg.user}@", "keeper@"))
+    Archiver(bare, bare.dir).run(f"{schema_of(db)}.t", COLDFRONT_ARCHIVER_DSN=f"postgres://keeper@127.0.0.1:{bare.pg.port}/{db.info.dbname}")
 
 
 def move_to_lake(bare: Bare, db: psycopg.Connection, form: str) -> None:
@@ -345,44 +345,43 @@ def assert_protected(db: psycopg.Connection, schemas: dict[str, str]) -> None:
             assert exposed(db, role) == set(), (form, role)
         assert count_as(db, "auditor") == 20
         assert not db.execute("SELECT has_table_privilege('clerk', %s, 'SELECT')", [foreign_table(db)]).fetchone()[0]
+    assert_clerk_is_no_administrator(db)
+
+
+def assert_clerk_is_no_administrator(db: psycopg.Connection) -> None:
     for statement in ("TABLE coldfront.storage_secret", "DELETE FROM coldfront.tiered_views", "SELECT coldfront.query('SELECT 1')"):
         fails(db, f"SET ROLE clerk; {statement}", DENIED)
 
 
 @pytest.mark.slow
-def test_updates_and_restores_protect_the_tables_of_an_older_release(bare):
-    schemas, set_version = {}, "UPDATE pg_extension SET extversion = %s WHERE extname = 'coldfront'"
+def test_an_update_protects_the_parts_of_an_older_release():
+    part = 'coldfront_cold."kept.by_rows"'
+    state = f"SELECT has_table_privilege('clerk', oid, 'SELECT'), relrowsecurity FROM pg_class WHERE oid = '{part}'::regclass"
+    with stored.embedded("0.3.0") as server, server.connect() as db:
+        # Default privileges applied to the parts of a table, and to the extension's own objects.
+        db.execute(f"CREATE ROLE clerk; {DEFAULTS}; GRANT ALL ON {part}, coldfront.storage_secret, coldfront.tiered_views TO clerk")
+        db.execute("GRANT ALL ON ALL FUNCTIONS IN SCHEMA coldfront TO clerk")
+        assert db.execute(state).fetchone() == (True, False)
+        db.execute("ALTER EXTENSION coldfront UPDATE")
+        assert db.execute(state).fetchone() == (False, True)
+        assert_clerk_is_no_administrator(db)
+
+
+@pytest.mark.slow
+def test_restores_protect_the_parts_of_tables(bare):
+    schemas = {}
     with new_database(bare, "older") as db:
-        db.execute(f"{DEFAULTS}; CREATE EXTENSION coldfront VERSION '0.3.0'")
-        # The library then creates tables with the functions of that release, which lack some that it calls.
-        for function, definition in {
-            "_lacks_files()": "boolean RETURN false",
-            "_has_wrong_generated_values(p_table regclass)": "boolean RETURN false",
-            "_note_wrong_generated_values(p_table regclass)": "void LANGUAGE sql AS ''",
-            "_mirror_table(p_table regclass, p_renames jsonb, p_added text[], p_dropped text[], p_is_obsolete boolean, p_has_new_heap boolean,"
-            " p_has_tombstones boolean)": "boolean LANGUAGE sql AS 'SELECT coldfront._mirror_table($1, $2, $3, $4, $5)'",
-        }.items():
-            db.execute(f"CREATE FUNCTION coldfront.{function} RETURNS {definition}")
-            db.execute(f"ALTER EXTENSION coldfront ADD FUNCTION coldfront.{function}")
-        db.execute(set_version, db.execute("SELECT default_version FROM pg_available_extensions WHERE name = 'coldfront'").fetchone())
+        db.execute(f"{DEFAULTS}; CREATE EXTENSION coldfront")
         for form in ("wal", "partitions"):
             enter_schema(db)
             schemas[form] = schema_of(db)
             define(db, form)
-            if form == "partitions":
-                db.execute("CALL coldfront.tier_table('t', hot_period => '90 days', method => 'partitions')")
-                db.execute("SELECT coldfront._tier_prepare(current_schema, 't')")
-                db.execute("SELECT coldfront._tier_convert(current_schema, 't')")
-                db.execute("DELETE FROM t WHERE id <= 30; SELECT coldfront._set_cutoff(current_schema, 't', '2021-01-01 00:00:00+00')")
-                db.execute(f"INSERT INTO t {ROWS} LIMIT 30; GRANT SELECT ON t, _t TO tenant; GRANT SELECT ON _t TO clerk")
-            else:
-                db.execute("SELECT coldfront.drain('t')")
             restrict(db, own_tables(form))
-            db.execute(f"ALTER TABLE t FORCE ROW LEVEL SECURITY; ANALYZE t, {foreign_table(db)}")
-            assert f"statistics of {foreign_table(db)}" in exposed(db, "clerk") & exposed(db, "auditor")
-        older_dump = dump(bare, "older")
-        db.execute(set_version, ["0.3.0"])
-        db.execute("ALTER EXTENSION coldfront UPDATE")
+            move_to_lake(bare, db, form)
+            db.execute("ALTER TABLE t FORCE ROW LEVEL SECURITY")
+        db.execute("GRANT SELECT ON t, _t TO tenant")
+        # A dump of release 0.3.0 has the default privileges of the foreign tables.
+        older_dump = dump(bare, "older") + f"GRANT ALL ON TABLE {foreign_table(db)} TO clerk; {DEFAULTS};"
         assert_protected(db, schemas)
     with restore(bare, dump(bare, "older"), "newer_copy") as db:
         assert_protected(db, schemas)

@@ -11,6 +11,7 @@ import pytest
 from bare import Bare
 from conftest import SCRATCH
 from probe import fails
+from stored import pretend_release
 
 pytestmark = pytest.mark.coldfront
 NUMBERS = itertools.count(1)
@@ -26,12 +27,12 @@ def bare():
         yield server
 
 
-def database(bare: Bare, install: str = "") -> psycopg.Connection:
+def database(bare: Bare) -> psycopg.Connection:
     name = f"grants_{next(NUMBERS)}"
     with bare.connect() as admin:
         admin.execute(f"CREATE DATABASE {name}")
     db = bare.connect(dbname=name, options="-c search_path=public")
-    db.execute(f"CREATE EXTENSION coldfront {install}")
+    db.execute("CREATE EXTENSION coldfront")
     return db
 
 
@@ -114,8 +115,9 @@ def test_a_grant_follows_its_table_and_its_role(bare):
 
 
 def test_an_update_ends_time_travel_for_every_reader(bare):
-    """Release 0.4.0 is the last one without these grants."""
-    with database(bare, "VERSION '0.4.0'") as db:
+    with database(bare) as db:
+        db.execute("SELECT coldfront.restrict_time_travel(false)")
+        pretend_release(db)
         db.execute("ALTER EXTENSION coldfront UPDATE")
         past, hints = create(db), []
         assert not may_read(db, "Clerk", past)

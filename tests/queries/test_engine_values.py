@@ -1,4 +1,4 @@
-"""r['column'] of iceberg_scan() and duckdb.query() behaves as the column of a heap table, or as jsonb in an older database."""
+"""r['column'] of iceberg_scan() and duckdb.query() behaves as the column of a heap table."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from datetime import date
 
 import pyarrow.parquet as pq
 import pytest
+import stored
 from bare import Bare
 from conftest import SCRATCH
 from probe import fails
@@ -186,61 +187,38 @@ def test_mistakes_are_reported(db):
 
 
 @pytest.mark.slow
-def test_the_choice_of_typed_rows_and_the_views_survive_an_update_and_dumps(bare, db):
+def test_stored_views_keep_their_results_through_an_update_and_a_dump(db):
     source = "duckdb.query($$SELECT 1 AS id, 'done' AS s, NULL::int AS n$$) r"
-    where, dump = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user], str(bare.pg.data / "dump")
     oracle = result(db, f"SELECT {ONLY_JSONB} FROM {source.replace('duckdb', 'coldfront')}")
 
-    def check(session, is_typed: bool, has_later_view: bool) -> None:
-        assert session.execute(f"SELECT r['s']::text, f() FROM {source}").fetchall() == [("done" if is_typed else '"done"',) * 2]
+    def check(session) -> None:
+        assert session.execute(f"SELECT r['s']::text, f() FROM {source}").fetchall() == [("done", "done")]
         assert result(session, "TABLE before") == oracle
-        assert not has_later_view or session.execute("SELECT * FROM after, sorted, united").fetchall() == [("done", 1, 1, 1)]
+        assert session.execute("SELECT * FROM after, sorted, united").fetchall() == [("done", 1, 1, 1)]
         allowed = "SELECT array_agg(f) FROM unnest(%s::text[]) AS f WHERE has_function_privilege('analyst', f || '(text)', 'EXECUTE')"
-        granted = ["iceberg_scan", "duckdb.query", "coldfront.query"]
+        granted = ["iceberg_scan", "duckdb.query", "duckdb.jsonb_scan", "duckdb.jsonb_query", "coldfront.query"]
         assert session.execute(allowed, [[*granted, "duckdb.raw_query"]]).fetchone() == (granted,)
 
-    def check_dump(is_typed: bool, has_later_view: bool, *options: str, template: str = "template0") -> None:
-        db.execute(f"CREATE DATABASE restored TEMPLATE {template}")
-        bare.pg.tool("pg_dump", *where, *options, "-Fc", "-f", dump, "old")
-        bare.pg.tool("pg_restore", *where, "--exit-on-error", "-j2", "-d", "restored", dump)
-        with bare.connect(dbname="restored") as session:
-            check(session, is_typed, has_later_view)
-        db.execute("DROP DATABASE restored (FORCE)")
-
-    for name in "old", "prepared":
-        db.execute(f"CREATE DATABASE {name}")
-    with bare.connect(dbname="prepared") as prepared:
-        prepared.execute("CREATE EXTENSION coldfront")
-    with bare.connect(dbname="old") as old:
-        old.execute(f"""CREATE EXTENSION coldfront VERSION '0.3.0'; CREATE ROLE analyst; GRANT EXECUTE ON FUNCTION iceberg_scan(text) TO analyst;
-            GRANT EXECUTE ON FUNCTION coldfront.query TO analyst; GRANT EXECUTE ON FUNCTION duckdb.query TO PUBLIC; GRANT USAGE ON SCHEMA duckdb TO PUBLIC;
-            CREATE VIEW public.before AS SELECT {ONLY_JSONB} FROM {source}; CREATE VIEW public.scanned AS SELECT * FROM iceberg_scan('ice.a.b');
-            CREATE FUNCTION public.f() RETURNS text LANGUAGE plpgsql AS $f$ BEGIN RETURN (SELECT r['s']::text FROM {source}); END $f$""")
-        check_dump(False, False, template="prepared")
-        check_dump(False, False, "--no-comments")
+    with stored.embedded("0.3.0") as server, server.connect(options="-c search_path=public") as old:
+        old.execute(f"""CREATE ROLE analyst; GRANT EXECUTE ON FUNCTION iceberg_scan(text), coldfront.query TO analyst;
+            GRANT EXECUTE ON FUNCTION duckdb.query TO PUBLIC; GRANT USAGE ON SCHEMA duckdb TO PUBLIC;
+            CREATE VIEW before AS SELECT {ONLY_JSONB} FROM {source}; CREATE VIEW scanned AS SELECT * FROM iceberg_scan('ice.a.b');
+            CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $f$ BEGIN RETURN (SELECT r['s']::text FROM {source}); END $f$""")
         old.execute("ALTER EXTENSION coldfront UPDATE")
-        check(old, False, False)
-        assert result(old, f"SELECT {ONLY_JSONB} FROM {source}") == oracle
-        old.execute("SELECT coldfront.set_typed_rows(true); COMMENT ON EXTENSION coldfront IS 'ours'")
-        old.execute(f"""CREATE VIEW public.after AS SELECT r['s']::text AS s, r['id'] FROM {source}
+        old.execute(f"""CREATE VIEW after AS SELECT r['s']::text AS s, r['id'] FROM {source}
                 WHERE r['s'] IN ('done', '1') AND r['id'] = 1 AND r['id'] IS DISTINCT FROM 2;
-            CREATE VIEW public.sorted AS SELECT DISTINCT r['id'] FROM {source} GROUP BY 1 ORDER BY 1;
-            CREATE VIEW public.united AS SELECT r['id'] FROM {source} UNION SELECT r['id'] FROM {source} ORDER BY 1""")
-        check(old, True, True)
-        check_dump(True, True)
-        check_dump(True, True, "--no-comments")
-        old.execute("SELECT coldfront.set_typed_rows(false)")
-        check(old, False, True)
-        check_dump(False, True)
-        check_dump(False, True, "--no-comments", template="prepared")
+            CREATE VIEW sorted AS SELECT DISTINCT r['id'] FROM {source} GROUP BY 1 ORDER BY 1;
+            CREATE VIEW united AS SELECT r['id'] FROM {source} UNION SELECT r['id'] FROM {source} ORDER BY 1""")
+        check(old)
+        old.execute("CREATE DATABASE restored TEMPLATE template0")
+        script = server.pg.tool("pg_dump", "--schema-only", "--exclude-schema=kept", "-d", old.info.dsn).stdout
+        with server.connect(dbname="restored", options="-c search_path=public") as restored:
+            server.pg.tool("psql", "-v", "ON_ERROR_STOP=1", "-d", restored.info.dsn, input=script)
+            check(restored)
 
 
-def test_the_label_of_a_dump_chooses_the_rows_only_for_a_superuser(db):
-    label, value = "SECURITY LABEL FOR coldfront ON EXTENSION coldfront IS '{} rows'", "SELECT r['s']::text FROM duckdb.query($$SELECT 'x' AS s$$) r"
-    warnings = []
-    db.add_notice_handler(lambda notice: warnings.append(notice.message_hint))
+@pytest.mark.parametrize("label", ["typed rows", "jsonb rows"])
+def test_the_label_of_an_older_dump_changes_nothing(db, label):
     with db.transaction(force_rollback=True):
-        db.execute(f"CREATE ROLE restorer; SET ROLE restorer; {label.format('typed')}; {label.format('jsonb')}; RESET ROLE")
-        assert db.execute(value).fetchone() == ("x",) and len(warnings) == 1 and "set_typed_rows(false)" in warnings[0]
-        db.execute(label.format("jsonb"))
-        assert db.execute(value).fetchone() == ('"x"',)
+        db.execute(f"CREATE ROLE restorer; SET ROLE restorer; SECURITY LABEL FOR coldfront ON EXTENSION coldfront IS '{label}'; RESET ROLE")
+        assert db.execute("SELECT r['s']::text FROM duckdb.query($$SELECT 'x' AS s$$) r").fetchone() == ("x",)

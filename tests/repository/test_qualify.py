@@ -88,7 +88,7 @@ def test_a_file_voids_only_the_runs_that_use_it(own_files, path, depend):
 
 
 def test_the_product_includes_whatever_is_not_known():
-    assert all(map(is_product, ["Cargo.lock", "extension/sql/order.txt", "ops/dev/env.sh", "tests/data/coldfront--0.1.0.sql.gz", "new_crate/src/lib.rs"]))
+    assert all(map(is_product, ["Cargo.lock", "extension/sql/order.txt", "ops/dev/env.sh", "tests/data/stack-0.1.0.tar.xz", "new_crate/src/lib.rs"]))
     assert not any(map(is_product, ["CHANGELOG.md", "docs/images/demo.svg", "engine/tests/main.rs", "tests/data/pushdown.sql", "ops/qualify/plan.py"]))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import re
 import subprocess
 
@@ -41,9 +40,7 @@ def test_a_release_has_packages_checksums_and_a_tag(clone):
     assert clone.git("rev-parse", "v1.2.3^{commit}") == clone.git("rev-parse", "HEAD")
     assert (out / "SHA256SUMS").read_text().strip() in clone.git("cat-file", "tag", "v1.2.3")
 
-    data = clone.path / "tests/data"
-    assert gzip.decompress((data / "coldfront--1.2.3.sql.gz").read_bytes()) == b"script\n"
-    assert (data / "stored").read_text() == "1.2.3" and (data / "interface").exists()
+    assert (clone.path / "tests/data/stored").read_text() == "1.2.3"
     clone.commit()
     assert "v1.2.3 already exists" in clone.make("release", fails=True)
 

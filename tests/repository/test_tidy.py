@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 import topics
 from stack import REPO
-from stored import RELEASES
 
 LINES_MAX = 600
 SQL_COLUMNS_MAX = 120
@@ -61,9 +60,11 @@ def test_files_are_about_one_thing():
 
 
 def test_sql_lines_are_short():
-    # The migrations to past releases keep their layout.
-    updates = [name for name in tracked("extension/upgrade/*.sql") if Path(name).stem.split("--")[1] not in RELEASES]
-    lines = {f"{name}:{n}": line for name in tracked("extension/sql/*.sql") + updates for n, line in enumerate((REPO / name).read_text().splitlines(), 1)}
+    lines = {
+        f"{name}:{n}": line
+        for name in tracked("extension/sql/*.sql", "extension/upgrade/*.sql")
+        for n, line in enumerate((REPO / name).read_text().splitlines(), 1)
+    }
     assert [place for place, line in lines.items() if len(line) > SQL_COLUMNS_MAX] == []
 
 

@@ -13,7 +13,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import Running, fails, waits_for
 from stack import wait_until
-from stored import differences
+from stored import differences, pretend_release
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
@@ -178,10 +178,13 @@ def test_the_update_binds_only_lifecycles_that_have_their_table(stack: Bare, db:
     db.execute(f"CREATE DATABASE {name}")
     db.execute(f"ALTER DATABASE {name} SET search_path = public")
     with stack.connect(dbname=name) as old:
-        old.execute("CREATE EXTENSION coldfront VERSION '0.5.0'; GRANT CREATE ON SCHEMA public TO other")
+        old.execute("CREATE EXTENSION coldfront; GRANT CREATE ON SCHEMA public TO other")
         for table in "u", "t":
             old.execute(f"CREATE TABLE {table} AS {ROWS}")
             old.execute(f"{RESTORING}; {INSERT}; RESET ALL".replace("'t'", f"'{table}'"))
+        # Release 0.5.0 knew the table of a lifecycle only by its name.
+        old.execute("DELETE FROM coldfront.lifecycle_table")
+        pretend_release(old, "0.5.0")
         old.execute("DROP TABLE t")
         assert sorted(lifecycles(old)) == ["public.t", "public.u"]
         if successor == "before the update":

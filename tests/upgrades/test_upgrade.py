@@ -2,34 +2,35 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 
 import lake
 import psycopg
 import pytest
+import stored
 from extension_objects import objects
 from probe import Running, fails, waits_for
-from pyiceberg.schema import Schema
-from pyiceberg.types import LongType, NestedField
 from stack import REPO, StackError, wait_until
-from stored import RELEASES
+from stored import RELEASES, pretend_release
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.logical, pytest.mark.lake_path]
+UPDATE = "ALTER EXTENSION coldfront UPDATE"
 
 
 @pytest.fixture
 def database(stack, request):
-    """Makes databases of the extension's versions."""
+    """Makes databases with the extension, which can await an update."""
     made = []
 
-    def make(version: str | None = None) -> psycopg.Connection:
+    def make(awaits_update: bool = False) -> psycopg.Connection:
         name = f"upgrade_{len(made)}"
         with stack.connect(dbname="postgres") as admin:
             admin.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
             admin.execute(f"CREATE DATABASE {name}")
         made.append(stack.connect(dbname=name))
-        made[-1].execute("CREATE EXTENSION coldfront" + (f" VERSION '{version}'" if version else ""))
+        made[-1].execute("CREATE EXTENSION coldfront")
+        if awaits_update:
+            pretend_release(made[-1])
         return made[-1]
 
     yield make
@@ -46,41 +47,51 @@ def test_the_library_is_of_the_version_that_the_extension_installs():
     assert control.group(1) == cargo.group(1)
 
 
-def test_each_release_reaches_the_current_version_in_one_step(stack):
+def test_each_stored_release_reaches_the_current_version_in_one_step(stack):
+    assert {path.name for path in stored.archive("stack", "").parent.glob("stack-*")} == {stored.archive("stack", release).name for release in RELEASES}
     with stack.connect() as db:
-        (current,) = db.execute("SELECT default_version FROM pg_available_extensions WHERE name = 'coldfront'").fetchone()
-        paths = {(source, target): path for source, target, path in db.execute("SELECT * FROM pg_extension_update_paths('coldfront')")}
-    assert [paths[release, current] for release in RELEASES] == [f"{release}--{current}" for release in RELEASES]
-    # UPDATE TO an older release passes through those in between.
-    for first, last in itertools.combinations(range(len(RELEASES)), 2):
-        assert paths[RELEASES[first], RELEASES[last]] == "--".join(RELEASES[first : last + 1])
-
-
-@pytest.mark.slow
-def test_an_update_can_stop_at_each_release(database):
-    old, new = database(RELEASES[0]), database()
-    for release in RELEASES[1:]:
-        old.execute(f"ALTER EXTENSION coldfront UPDATE TO '{release}'")
-    old.execute("ALTER EXTENSION coldfront UPDATE; SELECT coldfront.set_typed_rows(true)")
-    assert set(objects(old)) ^ set(objects(new)) == set()
+        ((current,),) = db.execute("SELECT version FROM pg_available_extension_versions WHERE name = 'coldfront'").fetchall()
+        paths = db.execute("SELECT path FROM pg_extension_update_paths('coldfront') WHERE path IS NOT NULL")
+        assert {path for (path,) in paths} == {f"{release}--{current}" for release in RELEASES}
 
 
 @pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_update_makes_what_an_installation_makes(database, release):
-    old, new = database(release), database()
-    old.execute("ALTER EXTENSION coldfront UPDATE; SELECT coldfront.set_typed_rows(true)")
-    updated, installed = objects(old), objects(new)
-    assert [line for line in updated if line not in installed] == []
-    assert [line for line in installed if line not in updated] == []
+    with stored.single_server(release) as server, server.connect() as old:
+        old.execute(UPDATE)
+        updated = {re.sub(r",(app|keeper)=\w+/\w+", "", line) for line in objects(old)}
+    installed = set(objects(database()))
+    assert (sorted(updated - installed), sorted(installed - updated)) == ([], [])
 
 
-@pytest.mark.slow(keep=1)
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_database_that_was_not_updated_says_what_to_run(stack, database, release):
-    db = database(release)
+def add_to_extension(db: psycopg.Connection, signature: str, definition: str) -> None:
+    db.execute(f"CREATE FUNCTION coldfront.{signature} RETURNS {definition}; ALTER EXTENSION coldfront ADD FUNCTION coldfront.{signature}")
+
+
+def test_an_update_replaces_and_drops_routines_without_a_step_of_its_own(database):
+    db = database()
+    installed, kept = objects(db), db.execute("SELECT 'coldfront._node'::regproc::oid").fetchone()
+    for name in "_runs_dump", "_peer_window":
+        db.execute(f"ALTER FUNCTION coldfront.{name} RENAME TO {name}_gone")
+    add_to_extension(db, "_runs_dump()", "text RETURN 'another result'")
+    add_to_extension(db, "_peer_window(p_gone int)", "interval RETURN interval '0'")
+    add_to_extension(db, "_row_hash(p_ambiguous point, p_in_grants point)", "int RETURN 1")
+    add_to_extension(db, "_fired()", "trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'")
+    db.execute("CREATE TRIGGER gone BEFORE INSERT ON coldfront.tiered_views FOR EACH ROW EXECUTE FUNCTION coldfront._fired()")
+    db.execute("CREATE VIEW public.dependent AS SELECT coldfront._runs_dump(), coldfront._node()")
+    pretend_release(db)
+    assert "dependent" in fails(db, UPDATE, "2BP01").diag.message_detail
+    db.execute("DROP VIEW public.dependent; CREATE VIEW public.dependent AS SELECT coldfront._node()")
+    db.execute(UPDATE)
+    assert set(objects(db)) ^ set(installed) == set()
+    assert db.execute("SELECT 'coldfront._node'::regproc::oid FROM public.dependent").fetchone() == kept
+
+
+def test_a_database_that_was_not_updated_says_what_to_run(stack, database):
+    db = database(awaits_update=True)
     error = fails(db, "SELECT coldfront.ensure_attached()", "55000")
-    assert release in str(error) and "ALTER EXTENSION coldfront UPDATE" in error.diag.message_hint
+    assert RELEASES[-1] in str(error) and UPDATE in error.diag.message_hint
     stack.install_extension(dbname=db.info.dbname)  # as `make up` does
     db.execute("SELECT coldfront.ensure_attached()")
 
@@ -89,7 +100,7 @@ def test_a_database_that_was_not_updated_says_what_to_run(stack, database, relea
 @pytest.mark.parametrize("statement", ["ALTER EXTENSION coldfront UPDATE", "DROP EXTENSION coldfront"])
 @pytest.mark.parametrize("first", ["partition_config", "stat_relations"])
 def test_a_change_of_the_extension_does_not_deadlock_with_a_reader(stack, database, statement, first):
-    db = database(RELEASES[-1] if "UPDATE" in statement else None)
+    db = database(awaits_update="UPDATE" in statement)
     with stack.connect(dbname=db.info.dbname) as reader, stack.connect() as watcher:
         with reader.transaction():
             reader.execute(f"LOCK coldfront.{first} IN ACCESS SHARE MODE")
@@ -100,7 +111,7 @@ def test_a_change_of_the_extension_does_not_deadlock_with_a_reader(stack, databa
 
 
 def test_an_update_reports_a_function_that_maintenance_may_not_call(database):
-    db, hints = database("0.5.0"), []
+    db, hints = database(awaits_update=True), []
     db.add_notice_handler(lambda notice: hints.append(notice.message_hint))
     with db.transaction(force_rollback=True):
         db.execute("""SET LOCAL search_path = public; CREATE ROLE lacking;
@@ -120,7 +131,7 @@ def test_an_update_that_has_nothing_to_do_locks_nothing(database):
 
 @pytest.mark.slow
 def test_an_update_finally_joins_the_queue(stack, database):
-    db = database(RELEASES[-1])
+    db = database(awaits_update=True)
     with stack.connect(dbname=db.info.dbname) as reader:
         with reader.transaction():
             reader.execute("LOCK coldfront.tiered_views IN ACCESS SHARE MODE")
@@ -174,42 +185,27 @@ def test_make_up_leaves_what_it_cannot_update(stack, database):
     assert objects(old) == before
 
 
+@pytest.mark.slow
+def test_an_update_asks_the_lake_which_tables_it_has():
+    with stored.stack("0.1.0") as server, server.connect() as db:
+        db.execute("""INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only)
+                      VALUES ('kept', 'gone', '"ice"."kept"."gone"', 'kept.gone', true)""")
+        db.execute(UPDATE)
+        catalog = lake.catalog(server.environment())
+        for name, reference, uuid in db.execute("SELECT table_name, iceberg_table, table_uuid FROM coldfront.tiered_views"):
+            assert uuid == (None if name == "gone" else str(lake.load(catalog, reference).metadata.table_uuid))
+
+
 @pytest.mark.slow(keep=1)
-@pytest.mark.parametrize("release", RELEASES)
-def test_an_update_asks_the_lake_which_tables_it_has(stack, database, release):
-    catalog, weed = lake.catalog(stack.environment()), stack.weed
-    catalog.create_namespace_if_not_exists(("old",))
-    table = catalog.create_table(("old", f"t_{release.replace('.', '_')}"), Schema(NestedField(1, "id", LongType())))
-    db = database(release)
-    db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [weed.access_key, weed.secret_key, weed.s3_endpoint])
-    db.execute("SELECT coldfront.set_catalog_secret(%s, %s, %s)", [weed.access_key, weed.secret_key, weed.token_url])
-    register = "INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only) VALUES ('old', %s, %s, %s, true)"
-    for name in ("gone", table.name()[1]):
-        db.execute(register, [name, f'"ice"."old"."{name}"', f"old.{name}"])
-    db.execute("ALTER EXTENSION coldfront UPDATE")
-    assert dict(db.execute("SELECT table_name, table_uuid FROM coldfront.tiered_views")) == {"gone": None, table.name()[1]: str(table.metadata.table_uuid)}
-
-
-def test_an_updated_server_publishes_only_columns_that_its_peers_have(database):
-    db = database("0.2.0")
-    db.execute("CREATE PUBLICATION coldfront_news FOR TABLE coldfront.claim_acks WITH (publish = 'insert')")
-    published = "SELECT attnames FROM pg_publication_tables WHERE pubname = 'coldfront_news' AND tablename = 'claim_acks'"
-    before = db.execute(published).fetchall()
-    db.execute("ALTER EXTENSION coldfront UPDATE")
-    assert db.execute(published).fetchall() == before
-
-
-def test_a_procedure_with_a_new_argument_keeps_its_privileges(database):
-    db = database("0.3.0")
-    db.execute("GRANT EXECUTE ON PROCEDURE coldfront.tier_table TO pg_checkpoint WITH GRANT OPTION")
-    db.execute("ALTER EXTENSION coldfront UPDATE")
-    assert db.execute("SELECT has_function_privilege('pg_checkpoint', 'coldfront.tier_table'::regproc, 'EXECUTE WITH GRANT OPTION')").fetchone() == (True,)
-
-
-def test_a_view_on_a_function_with_a_new_result_column_keeps_working(database):
-    db = database("0.5.0")
-    db.execute("SET search_path = public; CREATE TABLE t AS SELECT date '2020-01-01' + i AS day FROM generate_series(1, 9) AS i")
-    db.execute("CREATE VIEW advice AS SELECT * FROM coldfront.advise(min_size => '0'); GRANT SELECT ON advice TO PUBLIC")
-    db.execute("ALTER EXTENSION coldfront UPDATE; ALTER TABLE t OWNER TO pg_checkpoint; SET ROLE pg_checkpoint")
-    assert db.execute("SELECT time_column FROM advice").fetchall() == [("day",)]
-    assert db.execute("SELECT time_column, losses FROM coldfront.advise(min_size => '0')").fetchall() == [("day", None)]
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_routines_with_a_new_argument_or_result_column_keep_their_privileges_and_views(release):
+    with stored.embedded(release) as server, server.connect() as db:
+        db.execute("GRANT EXECUTE ON PROCEDURE coldfront.tier_table TO pg_checkpoint WITH GRANT OPTION")
+        db.execute("SET search_path = public; CREATE TABLE t AS SELECT date '2020-01-01' + i AS day FROM generate_series(1, 9) AS i")
+        db.execute("CREATE VIEW advice AS SELECT * FROM coldfront.advise(min_size => '0'); GRANT SELECT ON advice TO PUBLIC")
+        db.execute(UPDATE)
+        assert "TO pg_checkpoint WITH GRANT OPTION" in server.pg.tool("pg_dump", "--schema-only", "-d", db.info.dsn).stdout
+        db.execute("ALTER TABLE t OWNER TO pg_checkpoint; SET ROLE pg_checkpoint")
+        assert db.execute("SELECT has_function_privilege('coldfront.tier_table'::regproc, 'EXECUTE WITH GRANT OPTION')").fetchone() == (True,)
+        assert db.execute("SELECT time_column FROM advice").fetchall() == [("day",)]
+        assert db.execute("SELECT time_column, losses FROM coldfront.advise(min_size => '0')").fetchall() == [("day", None)]

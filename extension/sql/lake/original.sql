@@ -79,3 +79,10 @@ CREATE OR REPLACE FUNCTION coldfront._confirm_empty_database() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._confirm_origin() WHERE NOT coldfront._owns_any_table();
 $$;
+
+-- Whether the session runs the output of pg_dump. An extension script overrides the other settings that would tell.
+CREATE OR REPLACE FUNCTION coldfront._runs_dump() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT source = 'session' AND NOT current_setting('check_function_bodies')::boolean
+      FROM pg_settings WHERE name = 'xmloption';
+$$;

@@ -48,7 +48,6 @@ static RECOVERY_WINDOW_S: GucSetting<i32> = GucSetting::<i32>::new(7 * 24 * 3600
 static DRAIN_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static DRAIN_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static BULK_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
-static DELTA_STATEMENT_ROWS: GucSetting<i32> = GucSetting::<i32>::new(-1);
 static DRAIN_TABLES: GucSetting<i32> = GucSetting::<i32>::new(32);
 static DRAIN_MB: GucSetting<i32> = GucSetting::<i32>::new(16);
 static COMMIT_WAIT: GucSetting<CommitWait> = GucSetting::<CommitWait>::new(CommitWait::Auto);
@@ -133,8 +132,7 @@ pub fn drain_bytes() -> Option<u64> {
 
 /// Number of rows from which a statement bypasses the delta, or `None` if no statement does.
 pub fn bulk_rows() -> Option<u64> {
-    let rows = if DELTA_STATEMENT_ROWS.get() < 0 { BULK_ROWS.get() } else { DELTA_STATEMENT_ROWS.get() };
-    positive(rows).map(|rows| rows.unsigned_abs().into())
+    positive(BULK_ROWS.get()).map(|rows| rows.unsigned_abs().into())
 }
 
 pub fn commit_wait() -> CommitWait {
@@ -389,16 +387,6 @@ pub fn init() {
         c"A wide row counts once for each started kilobyte. 0 sends all rows through PostgreSQL.",
         &BULK_ROWS,
         0,
-        i32::MAX,
-        GucContext::Userset,
-        GucFlags::default(),
-    );
-    GucRegistry::define_int_guc(
-        c"coldfront.delta_statement_rows",
-        c"Is another name for coldfront.bulk_rows, and takes precedence over it.",
-        c"-1 uses coldfront.bulk_rows.",
-        &DELTA_STATEMENT_ROWS,
-        -1,
         i32::MAX,
         GucContext::Userset,
         GucFlags::default(),

@@ -56,7 +56,7 @@ pub extern "C-unwind" fn push_conditions(
 ) {
     let Some([function]) = entry.functions().exactly() else { return };
     if let Some(call) = own_call(function.funcexpr(), ROW_FUNCTIONS) {
-        // coldfront.query(), and duckdb.query() without typed rows, always run the query as it is written.
+        // coldfront.query() always runs the query as it is written.
         let is_verbatim = own_call(call.node(), &["query"]).is_some() && call.funcresulttype() == pg_sys::JSONBOID;
         if !is_verbatim && !entry.funcordinality() {
             uses::add_request(root, rel, call);

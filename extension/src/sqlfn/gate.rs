@@ -93,7 +93,8 @@ fn _unguarded_ddl(table: Option<Oid>, statements: Option<&str>) {
     guard::while_suspended(|| _ddl(table, statements));
 }
 
-/// Only the functions of releases up to 0.5.0 call this. They did not name the table.
+/// The stored triggers of releases up to 0.5.0 call this until the update has replaced their functions: when a lifecycle
+/// ends, and when a mesh publishes or applies a definition. They do not name the table.
 #[pg_extern]
 fn _unguarded(statements: &str) {
     _unguarded_ddl(None, Some(statements));
