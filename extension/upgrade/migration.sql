@@ -61,27 +61,6 @@ END
 $$;
 
 DO $$
-DECLARE
-    v_trigger record;
-BEGIN
-    IF NOT coldfront._updates_from_before('0.3.0') THEN
-        RETURN;
-    END IF;
-    -- Decoupled tables accepted statement triggers. Bit 1 of tgtype is FOR EACH ROW, and 28 are the events.
-    FOR v_trigger IN
-        SELECT t.tgname, t.tgrelid::regclass AS relation FROM coldfront.tiered_views AS v
-          JOIN pg_trigger AS t ON t.tgrelid = to_regclass(format('%I.%I', v.schema_name, v.table_name))
-         WHERE t.tgtype & 1 = 0
-           AND t.tgtype & 28 & ~(SELECT coalesce(bit_or(r.tgtype), 0) FROM pg_trigger AS r
-                                  WHERE r.tgrelid = t.tgrelid AND r.tgtype & 1 = 1) <> 0
-    LOOP
-        RAISE WARNING 'coldfront: statement trigger "%" on % does not fire', v_trigger.tgname, v_trigger.relation
-            USING HINT = 'Drop it, and create it on the foreign table in schema coldfront_cold.';
-    END LOOP;
-END
-$$;
-
-DO $$
 BEGIN
     IF NOT coldfront._updates_from_before('0.5.0') THEN
         RETURN;

@@ -39,6 +39,7 @@ RELATIONS["0.6.0"] = ["kept.converted", *RELATIONS["0.5.0"]]
 FIRST_PASSES = dict.fromkeys(["0.5.0", "0.6.0"], ["kept.copying", "kept.skipping"])
 ROLLUPS = ["kept.expiring_daily", "kept.ledger_daily", "kept.undrained_daily"]
 UPDATE = "ALTER EXTENSION coldfront UPDATE"
+CONVERT = "CALL coldfront.convert_older_tables()"
 # These pass through the hooks of the library, which must not need objects that the database does not have yet.
 HEAP_STATEMENTS = [
     "CREATE SCHEMA s", "CREATE TYPE s.mood AS ENUM ('a')", "CREATE DOMAIN s.d AS int", "CREATE TABLE s.t (id int PRIMARY KEY, m s.mood, d s.d)",
@@ -60,13 +61,12 @@ def assert_equal_to_heap(db: psycopg.Connection, relations: list[str]) -> None:
     assert {relation: differences(db, relation) for relation in relations} == dict.fromkeys(relations, [])
 
 
-def assert_has_current_objects(server, release: str) -> None:
+def assert_has_current_objects(server) -> None:
     """A table that a conversion creates must not become a member of the extension, because dumps would leave it out."""
     with server.connect() as updated:
         updated.execute("CREATE DATABASE fresh")
         with server.connect(dbname="fresh") as fresh:
             fresh.execute("CREATE EXTENSION IF NOT EXISTS coldfront")
-            fresh.execute("SELECT coldfront.set_typed_rows(%s)", [release not in ("0.1.0", "0.2.0", "0.3.0")])
             assert [line for line in set(objects(updated)) ^ set(objects(fresh)) if not line.startswith("rights: ")] == []
         updated.execute("DROP DATABASE fresh WITH (FORCE)")
 
@@ -136,12 +136,12 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
                 server.bring_up_to_date(other)  # `make up` calls this.
             else:
                 other.execute(UPDATE)
-        assert_has_current_objects(server, release)
+        assert_has_current_objects(server)
         assert db.execute("SELECT relkind FROM pg_class WHERE oid = 'kept.events'::regclass").fetchone() == ("p",)
         assert "COPY kept._events_cold" in server.pg.tool("pg_dump", "-d", db.info.dsn).stdout
         if release != "0.1.0":
             kinds = "SELECT relkind FROM pg_class WHERE relname IN ('direct', 'undrained') ORDER BY relname"
-            assert db.execute(kinds).fetchall() == [("v",), ("r",)]
+            assert db.execute(kinds).fetchall() == [("r",), ("r",)]
             assert 'COPY coldfront_delta."kept.undrained"' in server.pg.tool("pg_dump", "-d", f"{db.info.dsn} options=-ccoldfront.dump_cold_rows=off").stdout
             use_stored_token(db, db)
             assert_equal_to_heap(db, relations)
@@ -179,15 +179,6 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
         db.execute(f"DROP TABLE {relations[0]}")
 
 
-@pytest.mark.slow(reason="the frozen SQL of earlier releases fails an assertion of PostgreSQL")
-def test_stored_views_can_be_updated_by_way_of_each_release():
-    with stored.embedded("0.2.0") as server, server.connect() as db:
-        db.execute(f"{UPDATE} TO '0.3.0'")
-        db.execute(f"{UPDATE} TO '0.4.0'; {UPDATE} TO '0.5.0'; {UPDATE} TO '0.6.0'; {UPDATE}")
-        assert_has_current_objects(server, "0.2.0")
-        assert_equal_to_heap(db, RELATIONS["0.2.0"])
-
-
 @pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 @pytest.mark.parametrize("kind", ["stack", "embedded"])
@@ -204,12 +195,15 @@ def test_every_form_of_table_opens_whole(kind, release, tmp_path):
         hot = hot_rows_of_events(db)
         change(db, "kept.events", f"INSERT INTO {{0}} SELECT * FROM {{0}} WHERE id = 100 AND {hot}", f"UPDATE {{}} SET v = 'between' WHERE id < 10 AND {hot}")
         db.execute(UPDATE)
-        assert_has_current_objects(server, release)
+        assert_has_current_objects(server)
         if kind == "stack":
             assert_equal_to_heap(db, [*relations, "kept.adopted"])
             take_over(db, relations + FIRST_PASSES.get(release, []))
         db.execute("SELECT coldfront.undrop_table('kept', 'dropped')")
         assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
+        views = "SELECT table_name FROM coldfront.tiered_views AS v JOIN pg_class AS c ON c.oid = coldfront._view_of(v) WHERE relkind = 'v'"
+        assert db.execute(views).fetchall() == [("adopted",)]
+        change(db, "kept.dropped", "UPDATE {} SET v = 'after' WHERE id = 100")
         if release == "0.3.0":  # That release marked the widened key, and then pushed down no predicate on it.
             assert db.execute("SELECT count(*) FROM pg_attribute WHERE 'widened=true' = ANY (attfdwoptions)").fetchone() == (1,)
         with db.transaction():
@@ -397,8 +391,8 @@ def test_a_plain_dump_is_restored(release, tmp_path):
 @pytest.mark.parametrize("release", [release for release in stored.RELEASES if stored.custom_dump(release).exists()])
 def test_the_dump_of_each_release_is_restored(release, how):
     """Before 0.5.0, a dump only refers to the cold rows, so it needs the lake of its server."""
-    # The views of the first two releases become tables, which the DROP VIEW of their dumps cannot replace.
-    relations, is_in_place = RELATIONS[release], how == "--clean" and release not in ("0.1.0", "0.2.0")
+    # Before 0.5.0, a dump has views. Those have become tables, which its DROP VIEW cannot replace.
+    relations, is_in_place = RELATIONS[release], how == "--clean" and release >= "0.5.0"
     with stored.single_server(release) as server:
         dump = shutil.copy(stored.custom_dump(release), server.pg.dir)
         with server.connect() as db:
@@ -413,12 +407,15 @@ def test_the_dump_of_each_release_is_restored(release, how):
                 db.execute("CREATE EXTENSION coldfront")
                 db.cursor().executemany("INSERT INTO coldfront.storage_secret (purpose, payload) VALUES (%s, %s)", secrets)
             server.pg.tool("pg_restore", "-d", db.info.dsn, "--exit-on-error", how, *["--if-exists"] * (how == "--clean"), dump)
+            if release == "0.2.0":
+                # Its deltas have whole rows, which no scan reads.
+                assert CONVERT in fails(db, "TABLE kept.undrained", "55000").diag.message_hint
+            db.execute(CONVERT)
+            assert db.execute("SELECT FROM coldfront.tiered_views AS v WHERE coldfront._awaits_conversion(v)").rowcount == 0
             assert_equal_to_heap(db, relations)
             for relation in relations:
                 db.execute("SELECT coldfront.take_over(%s, %s)", relation.split("."))
             set_drain_ms(db, 200)
-            is_converted = "SELECT relkind = 'p' FROM pg_class WHERE oid = 'kept.events'::regclass"
-            wait_until("the tiered table to be converted", lambda: db.execute(is_converted).fetchone()[0])
             for relation in relations:
                 change(db, relation, "DELETE FROM {} WHERE id = 100")
             assert_equal_to_heap(db, relations)
@@ -443,72 +440,14 @@ def wait_for_new_links(*servers: psycopg.Connection) -> None:
     wait_until("the links to be repaired", lambda: not any(db.execute("SELECT coldfront._mesh_needs_repair()").fetchone()[0] for db in servers), 60)
 
 
-def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema: str, added_type: str = "bigserial") -> None:
-    """Creates, alters and drops each form of table. After each step, both servers must describe them alike."""
-    described = f"SELECT coldfront._describe_relation(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = '{schema}' ORDER BY table_name"
-    columns = """'[{"name": "id", "type": "bigint", "not_null": true}, {"name": "v", "type": "varchar(9)", "default": "''new''"}]'"""
-    source.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}")
-
-    def run(*statements: str) -> None:
-        source.execute(";".join(statements))
-        # Unlike the descriptions, this query takes no locks that the apply worker needs.
-        newest = "SELECT max(version) FROM coldfront.mesh_relations"
-        wait_until(statements[0], lambda: target.execute(newest).fetchone() == source.execute(newest).fetchone())
-        target.execute("SELECT coldfront._merge_relations()")
-        assert target.execute(described).fetchall() == source.execute(described).fetchall()
-
-    tables = ["lake", "wal", "own"]
-    views = [f"SELECT coldfront.create_iceberg_table('{schema}', '{path}', {columns}, NULL, '{path}')" for path in tables[:2]]
-    run(*views, "CREATE TABLE own (id bigint NOT NULL CHECK (id <> 5), v varchar(9) DEFAULT 'new') USING iceberg")
-    additions = f"ADD n {added_type}, ADD CHECK (id > 0) NOT VALID, ADD CHECK (id < 9) NOT VALID"
-    run(*(f"ALTER TABLE {table} {additions}; ALTER TABLE {table} RENAME v TO w" for table in tables))
-    for table in tables:
-        assert target.execute(f"INSERT INTO {schema}.{table} VALUES (1) RETURNING w").fetchall() == [("new",)]
-        for value, sqlstate in ("0", "23514"), ("9", "23514"), ("NULL", "23502"):
-            fails(target, f"INSERT INTO {schema}.{table} VALUES ({value})", sqlstate)
-    run("DROP TABLE lake, wal, own")
-    run(f"SELECT coldfront.adopt_iceberg_table('{schema}', (parse_ident(iceberg_table))[3], NULL, table_name = 'lake') FROM coldfront.dropped_tables")
-
-
 @pytest.mark.slow(reason="the frozen SQL of earlier releases fails an assertion of PostgreSQL")
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
-def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
-    with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
-        wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
-        first.execute(UPDATE)
-        # The second server stands in for one that still has the older library, by passing the check of the version.
-        second.execute("UPDATE pg_extension SET extversion = default_version FROM pg_available_extensions WHERE name = extname AND name = 'coldfront'")
-        if release in ("0.3.0", "0.4.0"):
-            # This library calls these functions during DDL. They have nothing to do for the tables of this test.
-            for function in "_has_wrong_generated_values", "_note_wrong_generated_values", "_follow_time_unit":
-                second.execute(f"CREATE FUNCTION coldfront.{function}(regclass) RETURNS boolean RETURN false")
-            # It also passes this function an argument that the older one finds by itself.
-            second.execute("CREATE FUNCTION coldfront._hide_base_table(regclass, regclass) RETURNS void RETURN coldfront._hide_base_table($1)")
-            if release == "0.3.0":
-                # The apply worker of this library looks for subscribed Iceberg tables, unless the version is an older one.
-                second.execute("CREATE FUNCTION coldfront._kind(coldfront.tiered_views) RETURNS text RETURN 'decoupled'")
-        elif release == "0.5.0":
-            # The older library runs this query, whereas this one leaves the definition until the update.
-            second.execute("""CREATE OR REPLACE FUNCTION coldfront._query_for_role(p_role oid, p_query text) RETURNS text LANGUAGE plpgsql
-                              AS 'DECLARE v_result text; BEGIN EXECUTE p_query INTO v_result; RETURN v_result; END'""")
-        if release != "0.6.0":
-            # The older function takes two arguments less.
-            second.execute("""CREATE FUNCTION coldfront._mirror_table(regclass, jsonb, text[], text[], boolean, boolean, boolean)
-                              RETURNS boolean RETURN coldfront._mirror_table($1, $2, $3, $4, $5)""")
-        wait_for_new_links(first, second)
-        replicate_ddl(first, second, "newer")
-        # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.
-        replicate_ddl(second, first, "older", "bigint" if release == "0.3.0" else "bigserial")
-
-
-@pytest.mark.slow(reason="the frozen SQL of earlier releases fails an assertion of PostgreSQL")
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
-def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
+def test_a_mesh_of_the_last_release_is_updated_one_server_at_a_time():
     relations = ["kept.direct", "kept.undrained"]
-    with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
+    with stored.mesh(stored.RELEASES[-1]) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
         wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
         first.execute(UPDATE)
         wait_for_new_links(first)
+        first.execute(CONVERT)
         take_over(first, relations)
         change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
         # The second server receives these definitions before it can apply them.
@@ -522,6 +461,7 @@ def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
             assert UPDATE in fails(second, statement, "55000").diag.message_hint
         second.execute(UPDATE)
         wait_for_new_links(first, second)
+        second.execute(CONVERT)
         second.execute("SELECT coldfront._merge_relations()")
         take_over(second, relations)
         assert second.execute("TABLE kept.later").fetchall() == [(1, 2)]
@@ -532,18 +472,25 @@ def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
         assert cold == first.execute("SELECT count(*), max(ts) FROM kept.events_was WHERE ts <= %s", cold[1:]).fetchone() and cold[0] > 0
 
 
-@pytest.mark.slow
-def test_the_servers_of_a_mesh_are_updated_one_after_the_other():
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize("release", stored.RELEASES[1:])
+def test_all_servers_of_a_mesh_are_updated(release):
     relations = ["kept.direct", "kept.undrained"]
-    with stored.mesh("0.2.0") as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
+    with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
         wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
-        first.execute(UPDATE)
-        # The second server acknowledges claims with its old objects.
-        change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
+        for db in (first, second):
+            db.execute(UPDATE)
+        wait_for_new_links(first, second)
+        for db in (first, second):
+            db.execute(CONVERT)
+        described = "SELECT coldfront._merge_relations(), coldfront._describe_relation(iceberg_table) FROM coldfront.tiered_views WHERE table_name = 'direct'"
+        wait_until("the definitions to agree", lambda: first.execute(described).fetchall() == second.execute(described).fetchall())
+        for db in (first, second):
+            assert db.execute("SELECT relkind FROM pg_class WHERE oid = 'kept.direct'::regclass").fetchone() == ("r",)
+            take_over(db, relations)
+        if release == "0.2.0":
+            use_stored_token(first, second)
         first.execute("CREATE TABLE kept.later USING iceberg AS SELECT 1 AS id")
-        assert mesh.troubles(first) == []
-        second.execute(UPDATE)
-        use_stored_token(first, second)
         assert [db.execute("SELECT coldfront.drain('kept.undrained')").fetchone() for db in (first, second)] == [(20,), (20,)]
         for relation in relations:
             assert second.execute(f"DELETE FROM {relation} WHERE id % 7 = 0").rowcount == first.execute(f"DELETE FROM {relation}_was WHERE id % 7 = 0").rowcount
@@ -574,7 +521,4 @@ def test_the_update_handles_drains_that_only_the_lake_has():
         assert_equal_to_heap(db, ["kept.undrained"])
         db.execute("SELECT coldfront.drain('kept.undrained')")
         assert_equal_to_heap(db, ["kept.undrained"])
-        fails(db, "TABLE kept.events", "55000")
-        fails(db, "SELECT coldfront.drain('kept.events')", "55000")
-        db.execute("SELECT coldfront.take_over('kept', 'events')")
         assert db.execute("SELECT coldfront.drain('kept.events'), count(*) FROM pg_tables WHERE tablename LIKE 'events_aside%'").fetchone() == (0, 1)

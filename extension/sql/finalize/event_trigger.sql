@@ -5,11 +5,6 @@ CREATE EVENT TRIGGER coldfront_relations ON ddl_command_end
                  'CREATE POLICY', 'ALTER POLICY', 'DROP POLICY', 'CREATE TRIGGER', 'ALTER TRIGGER', 'DROP TRIGGER')
     EXECUTE FUNCTION coldfront._on_relation_ddl();
 
--- See lake/duckdb_names.sql. A restore may run with session_replication_role = replica.
-CREATE EVENT TRIGGER coldfront_comment ON ddl_command_end WHEN TAG IN ('COMMENT')
-    EXECUTE FUNCTION coldfront._on_comment();
-ALTER EVENT TRIGGER coldfront_comment ENABLE ALWAYS;
-
 -- See table/time_travel_grants.sql.
 CREATE EVENT TRIGGER coldfront_time_travel_drop ON sql_drop EXECUTE FUNCTION coldfront._forget_time_travel_grants();
 ALTER EVENT TRIGGER coldfront_time_travel_drop ENABLE ALWAYS;

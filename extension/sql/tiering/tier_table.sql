@@ -375,14 +375,12 @@ END
 $$;
 
 -- The public procedure has the same arguments. See table/owner_calls.sql.
-DO $$
-BEGIN
-    EXECUTE pg_catalog.format(
-        'CREATE OR REPLACE PROCEDURE coldfront.tier_table(%s) LANGUAGE c SET search_path = pg_catalog, pg_temp '
-        'AS ''MODULE_PATHNAME'', ''coldfront_owner_call''',
-        pg_catalog.pg_get_function_arguments('coldfront._do_tier_table'::regproc));
-END
-$$;
+CREATE OR REPLACE PROCEDURE coldfront.tier_table(
+    relation regclass, time_column name DEFAULT NULL, hot_period interval DEFAULT NULL,
+    retention_period interval DEFAULT NULL, time_unit text DEFAULT NULL, method text DEFAULT NULL,
+    period text DEFAULT NULL, premake integer DEFAULT NULL, dry_run boolean DEFAULT false, sort_by text DEFAULT NULL,
+    hot_fraction float8 DEFAULT NULL, id_epoch timestamptz DEFAULT NULL)
+    LANGUAGE c SET search_path = pg_catalog, pg_temp AS 'MODULE_PATHNAME', 'coldfront_owner_call';
 COMMENT ON PROCEDURE coldfront.tier_table IS
     'Keeps the recent rows of a table in PostgreSQL, and moves the others to Iceberg in the background';
 

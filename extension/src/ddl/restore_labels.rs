@@ -33,8 +33,12 @@ pub fn handle(plan: &mut Plan) -> bool {
             xact::require_writable(c"SECURITY LABEL");
             apply(syntax::require(statement.object().to_range_var(), pg_sys::NoLock), label);
         }
-        // The dumps of releases 0.5.0 and 0.6.0 have this label, which no longer has an effect.
-        (OBJECT_EXTENSION, "typed rows" | "jsonb rows") => {}
+        // The dumps of releases 0.5.0 and 0.6.0 have one of these labels.
+        (OBJECT_EXTENSION, "typed rows") => {}
+        (OBJECT_EXTENSION, "jsonb rows") => pgrx::warning!(
+            "coldfront: iceberg_scan() and duckdb.query() returned jsonb in the dumped database, so views and functions \
+             that rely on that must call coldfront.iceberg_scan() or coldfront.query() instead"
+        ),
         _ => return false,
     }
     plan.skip();

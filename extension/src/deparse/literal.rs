@@ -121,7 +121,7 @@ fn integer(value: i64) -> String {
 
 unsafe fn uuid(datum: Datum) -> String {
     // SAFETY: both callers pass a value of type uuid.
-    unsafe { io::uuid_bytes(datum) }.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(unsafe { io::uuid_bytes(datum) })
 }
 
 fn unix_days(date: Datum) -> i64 {
