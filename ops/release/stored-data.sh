@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Adds to tests/data what later releases must be able to update: the installed script, stored clusters, and the interface.
+# Adds to tests/data what later releases must be able to update: the installed script and stored clusters.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/../dev/env.sh"
@@ -7,4 +7,3 @@ cd "$ROOT"
 version=$(extension_version)
 gzip -9n <"$PG_HOME/share/extension/coldfront--$version.sql" >"tests/data/coldfront--$version.sql.gz"
 "$LOCAL/venv/bin/python" tests/data/generate.py "$version" embedded stack mesh wal offloaded archive
-PYTHONPATH=ops/dev:tests/lib "$LOCAL/venv/bin/python" -m interface

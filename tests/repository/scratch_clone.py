@@ -47,7 +47,6 @@ ln -sf "$(command -v python3)" .local/venv/bin/python
 eval "$WHILE_BUILDING"
 """,
     "ops/dev/other-version.sh": '#!/bin/bash -e\necho "$1" >.local/other-version\n',
-    "ops/dev/interface.py": "open('tests/data/interface', 'w')\n",
     "tests/data/generate.py": "import sys\nopen('tests/data/stored', 'w').write(sys.argv[1])\n",
     # The variable IN_first or IN_second makes a target fail, hang or change a file.
     "tests/target.sh": '#!/bin/bash -e\necho "$*" >>"$CALLS"\necho "output of $1"\nname=IN_$1\neval "${!name}"\n',

@@ -43,7 +43,7 @@ def test_a_release_has_packages_checksums_and_a_tag(clone):
 
     data = clone.path / "tests/data"
     assert gzip.decompress((data / "coldfront--1.2.3.sql.gz").read_bytes()) == b"script\n"
-    assert (data / "stored").read_text() == "1.2.3" and (data / "interface").exists()
+    assert (data / "stored").read_text() == "1.2.3"
     clone.commit()
     assert "v1.2.3 already exists" in clone.make("release", fails=True)
 
