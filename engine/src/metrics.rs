@@ -64,9 +64,6 @@ pub const DELTA_OLDEST: &str = "coldfront_delta_oldest_timestamp_seconds";
 pub const DELTA_HOLDERS: &str = "coldfront_delta_holders";
 pub const DELTA_DRAINS_TOTAL: &str = "coldfront_delta_drains_total";
 pub const DELTA_DRAIN_SECONDS_TOTAL: &str = "coldfront_delta_drain_seconds_total";
-/// Earlier releases exported the two counters only as these gauges.
-pub const DELTA_DRAINS: &str = "coldfront_delta_drains";
-pub const DELTA_DRAIN_SECONDS: &str = "coldfront_delta_drain_seconds";
 
 pub const ROLLUP_STALE_SINCE: &str = "coldfront_rollup_stale_since_timestamp_seconds";
 pub const ROLLUP_REFRESHED: &str = "coldfront_rollup_refreshed_timestamp_seconds";
@@ -209,8 +206,6 @@ pub const LABELLED_GAUGES: &[Described] = &[
     (DELTA_BYTES, &["database", "table"], "Bytes of rows waiting to be drained"),
     (DELTA_OLDEST, &["database", "table"], "Unix time of the oldest row waiting to be drained, or 0 if there is none"),
     (DELTA_HOLDERS, &["database", "table"], "Open transactions that block the next drain"),
-    (DELTA_DRAINS, &["database", "table"], "Deprecated name of `coldfront_delta_drains_total`"),
-    (DELTA_DRAIN_SECONDS, &["database", "table"], "Deprecated name of `coldfront_delta_drain_seconds_total`"),
     (
         ROLLUP_STALE_SINCE,
         &["database", "rollup"],

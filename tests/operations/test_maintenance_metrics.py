@@ -131,12 +131,11 @@ def test_the_lag_of_a_partition_that_is_still_a_heap_table(db):
     wait_until("a pass", lambda: lag() is None)
 
 
-def test_the_counters_of_drains_keep_their_former_names(db):
+def test_drains_are_counted(db):
     db.execute("CREATE TABLE d USING iceberg AS SELECT 1 AS id")
     wait_until("a drain", lambda: metric("delta_drains_total", "d"))
-    for name in "delta_drains", "delta_drain_seconds":
-        assert metric(name, "d") == metric(f"{name}_total", "d") > 0
-        assert f"# TYPE coldfront_{name} gauge" in scrape() and f"# TYPE coldfront_{name}_total counter" in scrape()
+    for name in "delta_drains_total", "delta_drain_seconds_total":
+        assert metric(name, "d") > 0 and f"# TYPE coldfront_{name} counter" in scrape()
 
 
 @pytest.mark.slow

@@ -124,9 +124,7 @@ fn of_delta(delta: &Delta) -> [Sample; 8] {
         (names::DELTA_OLDEST, delta.since),
         (names::DELTA_HOLDERS, delta.holders as f64),
         (names::DELTA_DRAINS_TOTAL, delta.drains as f64),
-        (names::DELTA_DRAINS, delta.drains as f64),
         (names::DELTA_DRAIN_SECONDS_TOTAL, delta.seconds),
-        (names::DELTA_DRAIN_SECONDS, delta.seconds),
     ]
     .map(|(name, value)| Sample::new(name, &[("table", &delta.relation)], Some(value)))
 }
