@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from urllib.parse import urlsplit
 
+import psycopg
 import pytest
 from cloud import BEHIND_PROXY, Request, Response, Stub, forward
 from probe import create, fails
@@ -82,20 +83,23 @@ def test_a_static_key_in_the_environment(own_stack, monkeypatch):
         assert db.execute("TABLE k").fetchall() == [(1,)]
 
 
-def test_a_catalog_that_the_proxy_cannot_reach(own_stack, monkeypatch):
+def test_only_no_proxy_avoids_a_proxy_that_cannot_reach_the_catalog(own_stack, monkeypatch):
     class Catalog(Stub):
         def server_bind(self) -> None:
             self.server_address = (BEHIND_PROXY, 0)
             super().server_bind()
 
     port = own_stack.weed.ports["iceberg"]
-    with (
-        Stub(lambda _: (502, {}, b"")) as proxy,
-        Catalog(lambda request: forward(port, request)) as catalog,
-        restart(own_stack, monkeypatch, http_proxy=proxy.url, no_proxy="127.0.0.1") as db,
-    ):
-        db.execute(f"SET coldfront.lakekeeper_endpoint = 'http://{BEHIND_PROXY}:{catalog.server_port}'")
-        create(db, "public", "c", "id integer")
-        db.execute("INSERT INTO c VALUES (1)")
-        assert db.execute("TABLE c").fetchall() == [(1,)]
-        assert {request.method for request in proxy.seen} == {"GET"}
+    with Stub(lambda _: (403, {}, b"")) as proxy, Catalog(lambda request: forward(port, request)) as catalog:
+        choose_catalog = f"SET coldfront.catalog_url = 'http://{BEHIND_PROXY}:{catalog.server_port}'"
+        with restart(own_stack, monkeypatch, http_proxy=proxy.url) as db:
+            db.execute(choose_catalog)
+            with pytest.raises(psycopg.Error, match="catalog"):
+                create(db, "public", "c", "id integer")
+        assert proxy.seen and not catalog.seen
+        with restart(own_stack, monkeypatch, http_proxy=proxy.url, no_proxy=BEHIND_PROXY) as db:
+            db.execute(choose_catalog)
+            create(db, "public", "c", "id integer")
+            db.execute("INSERT INTO c VALUES (1)")
+            assert db.execute("TABLE c").fetchall() == [(1,)]
+        assert catalog.seen

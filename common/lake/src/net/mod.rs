@@ -3,7 +3,6 @@
 //! Every client is built here, so that private certificate authorities and proxies apply to all of them alike.
 
 pub(crate) mod credential;
-pub(crate) mod direct;
 pub(crate) mod identity;
 pub(crate) mod outage;
 pub(crate) mod service;
@@ -36,20 +35,16 @@ pub enum Profile {
 #[derive(Debug)]
 pub(crate) struct Http {
     client: LazyLock<Result<reqwest::Client, String>>,
-    /// Only the engine has this, and only if a proxy is configured.
-    pub direct: Option<direct::DirectRoute>,
-    /// Only the engine has this too, because nobody waits for the other programs.
+    /// Only the engine has this, because nobody waits for the other programs.
     outages: Option<outage::Outages>,
 }
 
 impl Http {
     pub fn new(profile: Profile) -> Self {
-        let has_proxy = ["https_proxy", "http_proxy", "all_proxy"].into_iter().any(|name| either_case(name).is_some());
         Self {
             client: LazyLock::new(|| {
-                build(true).map_err(|e| format!("invalid proxy or TLS configuration: {}", root_cause(&e)))
+                build().map_err(|e| format!("invalid proxy or TLS configuration: {}", root_cause(&e)))
             }),
-            direct: (has_proxy && profile == Profile::Interactive).then(Default::default),
             outages: (profile == Profile::Interactive).then(Default::default),
         }
     }
@@ -72,7 +67,7 @@ fn either_case(name: &str) -> Option<String> {
     variable(name).or_else(|| variable(&name.to_uppercase()))
 }
 
-fn build(uses_proxy: bool) -> reqwest::Result<reqwest::Client> {
+fn build() -> reqwest::Result<reqwest::Client> {
     let mut builder = reqwest::Client::builder()
         .user_agent(concat!("coldfront/", env!("CARGO_PKG_VERSION")))
         .http1_only()
@@ -87,7 +82,7 @@ fn build(uses_proxy: bool) -> reqwest::Result<reqwest::Client> {
         builder = builder.add_root_certificate(certificate.clone());
     }
     let excluded = either_case("no_proxy").unwrap_or_default();
-    if uses_proxy && excluded.trim() != "*" {
+    if excluded.trim() != "*" {
         let proxies = [
             either_case("https_proxy").map(Proxy::https),
             either_case("http_proxy").map(Proxy::http),

@@ -107,7 +107,7 @@ mod tests {
         let request = http::Request::put(format!("http://127.0.0.1:{port}/key?sig=secret")).body(payload.into());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let client = crate::net::build(false).unwrap();
+            let client = crate::net::build().unwrap();
             send(&client, request.unwrap()).await?.into_body().bytes().await
         })
     }

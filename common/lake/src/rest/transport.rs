@@ -46,12 +46,7 @@ pub async fn send(http: &Http, request: HttpRequest, limit: Duration) -> Result<
     let (server, is_read) = (http.server(request.uri()), request.method().is_safe());
     let request = reqwest::Request::try_from(request.map(|body| body.as_bytes().cloned().unwrap_or_default()));
     let request = request.map_err(|error| TransportError::NotSent(root_cause(&error)))?;
-    let execute = async {
-        match &http.direct {
-            Some(direct) => direct.execute(client, request).await,
-            None => client.execute(request).await,
-        }
-    };
+    let execute = async { client.execute(request).await };
     let watched = async {
         let Some(server) = &server else { return Ok(execute.await) };
         server.admit().await.map_err(|silent| TransportError::NotSent(silent.to_string()))?;
