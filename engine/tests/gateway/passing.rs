@@ -89,7 +89,7 @@ fn a_table_is_shown_with_its_head_long_ago_and_last() {
         "table-uuid": "u", "last-updated-ms": 1, "current-snapshot-id": 5, "metadata-log": [], "snapshot-log": [],
         "snapshots": [{"snapshot-id": 6, "timestamp-ms": 1},
             {"snapshot-id": 5, "sequence-number": 2, "timestamp-ms": 2}],
-        "properties": {"coldfront.table-uuid": "u"}}});
+        "properties": {}}});
     assert_eq!(shown, expected);
     assert_eq!(catalog.requests()[0].header("accept-encoding"), None);
     assert_eq!(catalog.lines(), [format!("GET {path}")]);

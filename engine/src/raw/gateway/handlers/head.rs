@@ -9,8 +9,6 @@
 //! `AT (VERSION => …)` reads an old snapshot with the current columns, because it serves a PostgreSQL snapshot, which
 //! also sees old heap rows with the current columns. `AT (TIMESTAMP => …)` would always read the head. Snapshots that
 //! DuckDB commits still carry the real time.
-//!
-//! The added property [`UUID`] tells a statement which table it is reading. The SQL of earlier releases needs it.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -26,9 +24,6 @@ use crate::raw::gateway::defaults;
 
 /// The maximum number of snapshots shown to DuckDB, which parses all of them when a transaction first uses the table.
 const SNAPSHOTS_MAX: usize = 1000;
-
-/// A property that only DuckDB sees.
-pub const UUID: &str = "coldfront.table-uuid";
 
 pub const REWRITE: Rewrite = Rewrite { what: "table", max_bytes: 256 * 1024 * 1024, change: rewrite_history };
 
@@ -105,13 +100,7 @@ fn rewrite_history(response: &[u8]) -> Option<Vec<u8>> {
             true => Some(specs::shown(&metadata)?),
             false => None,
         },
-        properties: {
-            let mut properties: BTreeMap<String, Value> = parsed(&metadata, "properties")?;
-            if let Some(uuid) = parsed::<Option<String>>(&metadata, "table-uuid")? {
-                properties.insert(UUID.into(), uuid.into());
-            }
-            properties
-        },
+        properties: parsed(&metadata, "properties")?,
         snapshots,
         snapshot_log: [],
         metadata_log: [],
@@ -248,14 +237,6 @@ mod tests {
                 "snapshot-log": [], "metadata-log": [], "properties": {},
                 "refs": {"main": {"snapshot-id": 8, "type": "branch"}, "old": {"snapshot-id": -7, "type": "tag"}}}});
         assert_eq!(response, expected);
-    }
-
-    #[test]
-    fn a_property_names_the_table() {
-        let metadata = json!({"table-uuid": "u", "current-snapshot-id": 8, "current-schema-id": 3,
-            "snapshots": [snapshot(8, 1, 1)], "properties": {"a": "b"}});
-        let response = changed(&json!({"metadata": metadata}));
-        assert_eq!(response["metadata"]["properties"], json!({"a": "b", UUID: "u"}));
     }
 
     #[test]

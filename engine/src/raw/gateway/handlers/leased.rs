@@ -107,8 +107,7 @@ fn commit(table: TableRef, change: &Value) -> Option<Captured> {
     let mut updates = change["updates"].as_array()?.clone();
     // For a new table, DuckDB commits all properties that it was shown, including those meant only for DuckDB.
     for properties in updates.iter_mut().filter_map(|update| update.get_mut("updates")?.as_object_mut()) {
-        properties
-            .retain(|key, value| key != head::UUID && key != KEEPS_UUID_BUCKETS && !is_staging_property(key, value));
+        properties.retain(|key, value| key != KEEPS_UUID_BUCKETS && !is_staging_property(key, value));
     }
     Some(Captured::Commit {
         table,
