@@ -242,9 +242,11 @@ def check_stored_indexes(server, db: psycopg.Connection, release: str, stored_ru
         assert cold_indexes.is_served(cold_indexes.usage(db, query.format(""))), query
         assert Counter(cold_indexes.text_rows(db, query.format(""))) == Counter(cold_indexes.text_rows(db, query.format("_was"))) != {}
     db.execute("RESET enable_seqscan")
-    # Only the expression index is built again, because 0.4.0 did not record all that its keys depend on.
+    # Releases before 0.6.0 wrote another format, whose files are replaced without counting as damaged.
     runs = cold_indexes.files(server.pg, "*.run")
-    assert runs >= stored_runs and len(runs - stored_runs) == (release == "0.4.0") and len(stored_runs) >= 4
+    assert cold_indexes.files(server.pg) == runs and len(runs) >= 4
+    assert runs == stored_runs if release == "0.6.0" else all(run.stem.endswith("-v2") for run in runs)
+    assert db.execute("SELECT sum(damaged_files) FROM coldfront.index_status").fetchone() == (0,)
     assert db.execute("SELECT problem FROM coldfront.check('1 min', p_verify_indexes => true) WHERE problem ~ '^index '").fetchall() == []
 
 
@@ -276,7 +278,6 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, release, tmp_
     relations = ["kept.expiring", "kept.ledger", "kept.undrained", "kept.indexed", "kept.defaulted"]
     deferred = "SELECT FROM coldfront.check('1 min') WHERE problem ~ 'default of .* in kept.defaulted '"
     with getattr(stored, kind)(release) as server, server.connect() as db:
-        wait_until("the engine to move the stored indexes", cold_indexes.directory(server.pg).exists, 30, server.pg.log)
         stored_runs = cold_indexes.files(server.pg, "*.run")
         summaries = db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall()
         # A heap table stays writable, and its rollup must learn of the change.

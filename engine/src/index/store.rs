@@ -10,7 +10,7 @@ use metrics::{Counter, counter};
 use tokio::sync::Semaphore;
 
 use super::base::{Error, Id, MINUTE_MS, Result, id_of, lock, now_ms, unix_ms};
-use super::files::disk::{Disk, DiskFile, TEMPORARY};
+use super::files::disk::{self, Disk, DiskFile, TEMPORARY};
 use super::files::run::{FILTER, PART, RUN, Run};
 use super::jobs::Jobs;
 use super::registry::{Index, Obstacle, Table, note_damage, note_torn};
@@ -22,8 +22,6 @@ pub(super) const DEFAULT: u64 = u64::MAX;
 const UNKNOWN: u64 = u64::MAX - 1;
 /// Whatever the setting is, half of the available space stays free, up to this size.
 const SPARE_BYTES: u64 = 2 << 30;
-/// The extension of the row copies that releases up to 0.5.0 have left.
-const FORMER_COPY: &str = "rows";
 /// The bounds of the pages that one lookup reads at a time.
 const REQUEST_PAGE_KB_MIN: u64 = 4 << 10;
 const REQUEST_PAGE_KB_MAX: u64 = 64 << 10;
@@ -203,7 +201,8 @@ fn table_in(tables: &mut Tables, id: Id) -> Arc<Table> {
     tables.entry(id).or_insert_with(|| Arc::new(Table { id, ..Table::default() })).clone()
 }
 
-/// Reads the headers of all runs. Files that none of them names are dropped, and thereby removed.
+/// Reads the headers of all runs. Files that none of them names are dropped, and thereby removed. So are those of
+/// another format, which do not count as damaged.
 fn load(disk: &Arc<Disk>) -> Tables {
     let (mut tables, mut parts, mut headers) = (Tables::new(), HashMap::new(), Vec::new());
     let boot_time = machine::boot_time();
@@ -213,11 +212,12 @@ fn load(disk: &Arc<Disk>) -> Tables {
         let (Some(table), Some(id), Ok(metadata)) = (ids.next(), ids.next(), entry.metadata()) else { continue };
         let file = || DiskFile::found(disk, entry.path(), &metadata, boot_time);
         match name.rsplit('.').next().unwrap_or_default() {
+            _ if !disk::has_current_format(&entry.path()) => file().remove(),
             kind @ (RUN | FILTER) => {
                 headers.push((table, id, kind.to_owned(), metadata.modified().map_or(0, unix_ms), file()))
             }
             PART => parts.extend([file()].map(|file| (file.identity, file))),
-            TEMPORARY | FORMER_COPY => file().remove(),
+            TEMPORARY => file().remove(),
             _ => {}
         }
     }

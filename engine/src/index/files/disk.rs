@@ -4,7 +4,7 @@
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::SystemTime;
@@ -20,9 +20,9 @@ use super::planes;
 use crate::index::base::{Error, Result};
 use crate::metrics as names;
 
-/// The version of the format enters the checksums, so an engine discards the files of a version that it does not know.
+/// The version of the format enters the checksums, so a file of another version is never read as one of this.
 const FORMAT_VERSION: u64 = 2;
-/// The names of that version end with this. Other files have version 1, which only lacks packs and stretches.
+/// The names of the files end with this, apart from their extensions.
 const VERSION_SUFFIX: &str = "-v2";
 /// A flag in the size with which a stored block begins.
 const HAS_PLANES: u32 = 1 << 31;
@@ -41,6 +41,10 @@ const ENTRY_BYTES: usize = 192;
 pub type Extent = (u64, u64);
 /// Adds this many bytes to [`Disk::used`], or fails if they do not fit.
 pub type Reserve<'a> = &'a dyn Fn(u64) -> Result<()>;
+
+pub fn has_current_format(path: &Path) -> bool {
+    path.file_stem().is_some_and(|name| name.as_encoded_bytes().ends_with(VERSION_SUFFIX.as_bytes()))
+}
 
 pub struct Disk {
     pub directory: PathBuf,
@@ -88,8 +92,7 @@ impl DiskFile {
     pub fn new(disk: &Arc<Disk>, path: PathBuf, bytes: u64) -> Self {
         disk.add(bytes);
         let name = path.file_stem().unwrap_or_default().as_encoded_bytes();
-        let version = if name.ends_with(VERSION_SUFFIX.as_bytes()) { FORMAT_VERSION } else { 1 };
-        let identity = XxHash64::oneshot(version, name);
+        let identity = XxHash64::oneshot(FORMAT_VERSION, name);
         let (is_kept, is_damaged, may_be_torn, is_removed) = Default::default();
         Self { disk: disk.clone(), path, identity, bytes, is_kept, is_damaged, may_be_torn, is_removed }
     }

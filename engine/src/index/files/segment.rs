@@ -26,7 +26,7 @@ pub struct Outline {
     pub filter: Option<Extent>,
     pub first_key: Vec<u8>,
     last: (Vec<u8>, u32, u64),
-    /// A header has these after all outlines, because that of the first format ends there.
+    /// The header of a run has these after all outlines, and that of a bare filter has none.
     #[serde(skip)]
     pub savings: Savings,
 }

@@ -232,12 +232,15 @@ fn files_that_left_the_table_are_dropped_after_a_while() {
 }
 
 #[test]
-fn the_row_copies_of_earlier_releases_are_removed() {
+fn files_of_another_format_are_removed() {
     let mut world = World::new();
     world.add(0..100);
     world.cover(Build::Wait);
     let runs = world.local_files();
-    fs::copy(&runs[0], runs[0].with_extension("rows")).unwrap();
+    for ending in [".run", ".keys", ".rows", "-v3.run"] {
+        fs::copy(&runs[0], runs[0].to_str().unwrap().replace("-v2.run", ending)).unwrap();
+    }
+    assert_eq!(world.local_files().len(), runs.len() + 4);
     world.restart();
     world.check_all();
     assert_eq!(world.local_files(), runs);
