@@ -1,7 +1,7 @@
 //! The entry point of `coldfront-engine`: argument parsing, startup and shutdown.
 
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::{env, fs, io};
 use anyhow::Context;
 use clap::Parser;
 use coldfront_core::frame::StuckStatement;
-use coldfront_engine::cache::{Cache, CacheSettings};
+use coldfront_engine::cache::{self, Cache, CacheSettings};
 use coldfront_engine::cli::{Cli, Settings, SettingsError};
 use coldfront_engine::duckdb::settings::Limits;
 use coldfront_engine::duckdb::{REQUIRED_VERSION, allocator, exempt_gateway_from_proxy, library_version};
@@ -176,17 +176,18 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
     coldfront_engine::findings::open(state.findings_file());
     let (wake, woken) = std::sync::mpsc::channel();
-    if let Some(configured) = &settings.cache_dir {
-        discard_unused(&state.cache_dir(), configured, coldfront_engine::cache::discard);
-        discard_unused(&state.index_dir(), configured, |directory| fs::remove_dir_all(directory));
-    }
+    let cache_dir = settings.cache_dir.clone().unwrap_or_else(|| state.cache_dir());
+    let in_cache = settings.cache_dir.as_ref().map(|cache| index::directory_in_cache(cache, &settings.state_dir));
+    let index_dir = in_cache.unwrap_or_else(|| state.index_dir());
+    let [former_cache_dir, former_index_dir] = state.former_dirs();
+    discard_unused([state.cache_dir(), former_cache_dir], &cache_dir, cache::discard);
+    discard_unused([state.index_dir(), former_index_dir], &index_dir, index::discard);
     let cache = Cache::new(&CacheSettings {
         memory_mb: limits.cache_memory_mb(),
-        directory: settings.cache_dir.clone().unwrap_or_else(|| state.cache_dir()),
+        directory: cache_dir,
         disk_mb: settings.cache_size_mb,
     });
-    let in_cache = settings.cache_dir.as_ref().map(|cache| index::directory_in_cache(cache, &settings.state_dir));
-    let indexes = Store::start(in_cache.unwrap_or_else(|| state.index_dir()), limits.cache_memory_mb() / 4)?;
+    let indexes = Store::start(index_dir, limits.cache_memory_mb() / 4)?;
     let instances = Instances::new(limits, settings.machine, gateway, settings.head_age, journals, cache, wake.clone());
     let directories = [state.cache_dir(), state.index_dir(), state.spill_dir(), state.journal_dir()];
     let directories = directories.into_iter().chain(settings.cache_dir.clone()).collect();
@@ -194,14 +195,18 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     Ok(Server::bind(engine, &settings.socket)?)
 }
 
-/// Deletes the blocks or indexes from before a cache directory was configured, because no erasure would reach them.
-fn discard_unused(default: &Path, configured: &Path, discard: fn(&Path) -> io::Result<()>) {
-    let Ok(resolved) = default.canonicalize() else { return };
-    if configured.canonicalize().is_ok_and(|configured| configured.starts_with(resolved)) {
-        return;
-    }
-    if let Err(error) = discard(default) {
-        tracing::warn!(directory = %default.display(), %error, "could not delete the former cache; delete it yourself");
+/// Deletes the blocks or indexes in the directories that are not in use, because no erasure would reach their rows. Such a
+/// directory may be a link to a disk that has other files too, so only those that `discard` recognizes go.
+fn discard_unused(directories: [PathBuf; 2], in_use: &Path, discard: fn(&Path) -> io::Result<()>) {
+    let in_use = in_use.canonicalize().ok();
+    for directory in directories {
+        if !directory.canonicalize().is_ok_and(|resolved| Some(resolved) != in_use) {
+            continue;
+        }
+        if let Err(error) = discard(&directory) {
+            tracing::warn!(directory = %directory.display(), %error, "could not delete the former cache; delete it yourself");
+        }
+        let _ = fs::remove_dir(&directory);
     }
 }
 

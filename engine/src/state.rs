@@ -30,8 +30,6 @@ pub enum StateError {
 #[derive(Debug)]
 pub struct StateDir {
     root: PathBuf,
-    cache: PathBuf,
-    index: PathBuf,
     /// Closing the file releases the lock.
     _lock: File,
 }
@@ -54,12 +52,7 @@ impl StateDir {
         }
         let disposable = root.join(DISPOSABLE);
         make_directory(&disposable, DIRECTORY_MODE).map_err(failed(&disposable))?;
-        // Earlier releases kept these directly in the state directory. What cannot be removed only takes space.
-        let _ = fs::remove_dir_all(root.join("spill"));
-        let _ = fs::remove_file(root.join("verified-extensions"));
-        let cache = take_over(root.join("pgsql_tmp_cache"), disposable.join("cache"));
-        let index = take_over(root.join("pgsql_tmp_index"), disposable.join("index"));
-        let state = Self { root: root.to_owned(), cache, index, _lock: lock };
+        let state = Self { root: root.to_owned(), _lock: lock };
         let spill = state.spill_dir();
         match fs::remove_dir_all(&spill) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&spill)(error)),
@@ -76,11 +69,16 @@ impl StateDir {
     }
 
     pub fn cache_dir(&self) -> PathBuf {
-        self.cache.clone()
+        self.root.join(DISPOSABLE).join("cache")
     }
 
     pub fn index_dir(&self) -> PathBuf {
-        self.index.clone()
+        self.root.join(DISPOSABLE).join("index")
+    }
+
+    /// Returns where releases up to 0.4.0 kept the cache and the indexes. These directories are only emptied.
+    pub fn former_dirs(&self) -> [PathBuf; 2] {
+        ["pgsql_tmp_cache", "pgsql_tmp_index"].map(|name| self.root.join(name))
     }
 
     /// The findings describe this server's disk, so a base backup must not take them to another one.
@@ -90,27 +88,6 @@ impl StateDir {
 
     pub fn journal_dir(&self) -> PathBuf {
         self.root.join("journal")
-    }
-}
-
-/// Moves a directory of an earlier release to its new place, and returns the path to use. A link or a mount point stays,
-/// because the operator has chosen that disk.
-fn take_over(old: PathBuf, new: PathBuf) -> PathBuf {
-    match fs::symlink_metadata(&old) {
-        Err(_) => return new,
-        Ok(found) if found.is_symlink() => return old,
-        Ok(_) => {}
-    }
-    match fs::rename(&old, &new) {
-        Ok(()) => new,
-        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
-            let _ = fs::remove_dir_all(&old);
-            new
-        }
-        Err(error) => {
-            tracing::warn!(directory = %old.display(), %error, "could not move a directory, so backups may include it");
-            old
-        }
     }
 }
 
@@ -126,32 +103,6 @@ mod tests {
         let path = root.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, "x").unwrap();
-    }
-
-    fn names(directory: &Path) -> Vec<String> {
-        let entries = fs::read_dir(directory).unwrap();
-        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-        names.sort();
-        names
-    }
-
-    #[test]
-    fn the_directories_of_earlier_releases_move_unless_they_have_a_successor() {
-        let root = tempfile::tempdir().unwrap();
-        for name in ["spill/old", "pgsql_tmp_index/built", "pgsql_tmp_cache/old", "pgsql_tmp/cache/new"] {
-            write(root.path(), name);
-        }
-        let state = StateDir::open(root.path()).unwrap();
-        assert_eq!(names(root.path()), ["journal", "lock", "pgsql_tmp"]);
-        assert_eq!([names(&state.index_dir()), names(&state.cache_dir())], [["built"], ["new"]]);
-    }
-
-    #[test]
-    fn a_link_to_another_disk_stays_in_use() {
-        let root = tempfile::tempdir().unwrap();
-        write(root.path(), "fast/built");
-        std::os::unix::fs::symlink("fast", root.path().join("pgsql_tmp_index")).unwrap();
-        assert_eq!(names(&StateDir::open(root.path()).unwrap().index_dir()), ["built"]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import stat
 from pathlib import Path
@@ -51,6 +52,25 @@ def test_a_backup_meets_no_socket_and_no_disposable_file(bare):
     assert list(state.glob("pgsql_tmp/index/*.run")) and (state / "pgsql_tmp/spill").is_dir()
     assert [path for path in backed_up(bare.pg.data) if path.is_socket()] == []
     assert [path for path in backed_up(state) if {"pgsql_tmp_cache", "pgsql_tmp_index", "spill"} & set(path.relative_to(state).parts)] == []
+
+
+def test_former_directories_lose_only_their_blocks_and_indexes(bare):
+    state, disk = bare.pg.data / "coldfront", bare.pg.dir / "other-disk"
+    ours = [state / "pgsql_tmp_cache/foyer-storage-direct-fs-00000000", disk / f"{1:032x}-{2:032x}-{3:032x}.run"]
+    others = [disk / "2024-01-notes.run", state / "spill/events/data/1.parquet"]
+    bare.pg.stop()
+    for path in ours + others:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.parent.chmod(0o777)
+        path.touch()
+    (state / "pgsql_tmp_index").symlink_to(disk)
+    try:
+        bare.pg.start()
+        socket_of(bare.pg)
+        assert [path for path in ours + others if path.exists()] == others and not ours[0].parent.exists()
+    finally:
+        (state / "pgsql_tmp_index").unlink()
+        shutil.rmtree(state / "spill")
 
 
 @pytest.mark.slow

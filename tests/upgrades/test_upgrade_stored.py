@@ -246,6 +246,7 @@ def check_stored_indexes(server, db: psycopg.Connection, release: str, stored_ru
     runs = cold_indexes.files(server.pg, "*.run")
     assert cold_indexes.files(server.pg) == runs and len(runs) >= 4
     assert runs == stored_runs if release == "0.6.0" else all(run.stem.endswith("-v2") for run in runs)
+    assert list(server.pg.data.glob("coldfront/pgsql_tmp_*/")) == []
     assert db.execute("SELECT sum(damaged_files) FROM coldfront.index_status").fetchone() == (0,)
     assert db.execute("SELECT problem FROM coldfront.check('1 min', p_verify_indexes => true) WHERE problem ~ '^index '").fetchall() == []
 

@@ -39,5 +39,5 @@ mod verify;
 
 pub use seek::Lookup;
 pub use source::state::{State, Version};
-pub use store::{Store, directory_in_cache};
+pub use store::{Store, directory_in_cache, discard};
 pub use target::Owner;

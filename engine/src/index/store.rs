@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::{fs, io};
 
 use coldfront_core::machine;
 use metrics::{Counter, counter};
@@ -32,6 +33,23 @@ pub const RECENT_MS: u64 = 10 * MINUTE_MS;
 pub fn directory_in_cache(cache: &Path, state: &Path) -> PathBuf {
     let state = state.canonicalize().unwrap_or_else(|_| state.to_owned());
     cache.join(format!("pgsql_tmp_index_{:08x}", id_of(state.as_os_str().as_encoded_bytes()) as u32))
+}
+
+/// Deletes the indexes in a directory that is no longer used for them.
+pub fn discard(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if ids_in(&entry.file_name().to_string_lossy()).is_some() {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the table and the index with whose IDs the name of a file begins, or `None` if the file is not ours.
+fn ids_in(name: &str) -> Option<(Id, Id)> {
+    let mut ids = name.split('-').map(|digits| Id::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32));
+    ids.next()?.zip(ids.next()?)
 }
 
 /// What needs space, which determines what may be evicted for it.
@@ -206,10 +224,9 @@ fn table_in(tables: &mut Tables, id: Id) -> Arc<Table> {
 fn load(disk: &Arc<Disk>) -> Tables {
     let (mut tables, mut parts, mut headers) = (Tables::new(), HashMap::new(), Vec::new());
     let boot_time = machine::boot_time();
-    for entry in std::fs::read_dir(&disk.directory).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(&disk.directory).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let mut ids = name.split('-').map_while(|digits| Id::from_str_radix(digits, 16).ok());
-        let (Some(table), Some(id), Ok(metadata)) = (ids.next(), ids.next(), entry.metadata()) else { continue };
+        let (Some((table, id)), Ok(metadata)) = (ids_in(&name), entry.metadata()) else { continue };
         let file = || DiskFile::found(disk, entry.path(), &metadata, boot_time);
         match name.rsplit('.').next().unwrap_or_default() {
             _ if !disk::has_current_format(&entry.path()) => file().remove(),
