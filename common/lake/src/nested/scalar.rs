@@ -36,8 +36,7 @@ pub fn parse_timestamp(text: &str) -> Option<i64> {
 }
 
 pub fn parse_bytes(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_prefix("\\x")?;
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
+    hex::decode(text.strip_prefix("\\x")?).ok()
 }
 
 fn split_era(text: &str) -> (&str, bool) {
@@ -84,9 +83,7 @@ pub fn write_timestamp(out: &mut String, micros: i64) {
 
 pub fn write_bytes(out: &mut String, bytes: &[u8]) {
     out.push_str("\\x");
-    out.extend(
-        bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|half| char::from_digit(half.into(), 16)),
-    );
+    out.push_str(&hex::encode(bytes));
 }
 
 /// Appends a date, and returns the suffix of its era.

@@ -149,7 +149,7 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             }
             let content = instance.objects.wait(&|| request.is_cancelled(), instance.stores.get(&file))?;
             let digest = ring::digest::digest(&ring::digest::SHA256, &content);
-            Ok(digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>().into())
+            Ok(hex::encode(digest).into())
         }
         Upkeep::ShortenNames => files()?.shorten_names().map(Value::from),
         Upkeep::Layout { table, metadata } => {
