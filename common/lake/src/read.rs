@@ -12,18 +12,17 @@ use crate::io::ObjectIo;
 use crate::manifest;
 pub use crate::manifest::ManifestContent;
 
-const CACHE_BYTES: u64 = 24 * 1024 * 1024;
+const CACHE_BYTES: usize = 24 * 1024 * 1024;
 const CONCURRENT_READS: usize = 24;
 
 /// Small files that were recently read or written. Several readers can share one cache.
-pub struct Cache(moka::sync::Cache<String, Bytes>);
+pub struct Cache(foyer::Cache<String, Bytes>);
 
 impl Default for Cache {
     fn default() -> Self {
-        let weigher = |url: &String, bytes: &Bytes| u32::try_from(url.len() + bytes.len()).unwrap_or(u32::MAX);
-        // New files are the most likely to be read, so they must be admitted without a history of hits.
-        let builder = moka::sync::Cache::builder().eviction_policy(moka::policy::EvictionPolicy::lru());
-        Self(builder.max_capacity(CACHE_BYTES).weigher(weigher).build())
+        // A single shard lets a large manifest use the whole capacity.
+        let builder = foyer::CacheBuilder::new(CACHE_BYTES).with_shards(1);
+        Self(builder.with_weighter(|url: &String, bytes: &Bytes| url.len() + bytes.len()).build())
     }
 }
 
@@ -99,13 +98,16 @@ impl Reader {
     /// Returns a file from the cache or the store. The caller caches it once it has proved to be intact.
     pub(crate) async fn get(&self, url: &str) -> Result<Bytes> {
         match self.cache.as_ref().and_then(|cache| cache.0.get(url)) {
-            Some(bytes) => Ok(bytes),
+            Some(entry) => Ok(entry.value().clone()),
             None => self.io.get(url).await,
         }
     }
 
     pub(crate) fn cache(&self, url: &str, bytes: &Bytes) {
-        if let Some(cache) = self.cache.as_ref().filter(|cache| !cache.0.contains_key(url)) {
+        if let Some(cache) = &self.cache
+            && bytes.len() < CACHE_BYTES
+            && !cache.0.contains(url)
+        {
             cache.0.insert(url.to_owned(), bytes.clone());
         }
     }

@@ -15,17 +15,26 @@ use crate::error::store::{NoSigner, SIGNING_REFUSED};
 
 /// A revoked privilege takes effect after this time. Iceberg for Java uses the same.
 const SIGNATURE_LIFE: Duration = Duration::from_secs(30);
-const SIGNATURES_MAX: u64 = 4096;
+const SIGNATURES_MAX: usize = 4096;
 
-/// The signatures that the catalog allows to be reused, by the text of their requests.
-pub(super) struct Signatures(LazyLock<moka::sync::Cache<String, Signature>>);
+/// The signatures that the catalog allows to be reused, by the text of their requests, and when each expires.
+pub(super) struct Signatures(LazyLock<foyer::Cache<String, (Signature, Instant)>>);
 
 impl Default for Signatures {
     fn default() -> Self {
-        Self(LazyLock::new(|| {
-            let builder = moka::sync::Cache::builder().eviction_policy(moka::policy::EvictionPolicy::lru());
-            builder.max_capacity(SIGNATURES_MAX).time_to_live(SIGNATURE_LIFE).build()
-        }))
+        Self(LazyLock::new(|| foyer::CacheBuilder::new(SIGNATURES_MAX).build()))
+    }
+}
+
+impl Signatures {
+    fn get(&self, request: &str, now: Instant) -> Option<Signature> {
+        let entry = self.0.get(request)?;
+        let (signature, expiry) = entry.value();
+        (now < *expiry).then(|| signature.clone())
+    }
+
+    fn add(&self, request: String, signature: Signature, now: Instant) {
+        self.0.insert(request, (signature, now + SIGNATURE_LIFE));
     }
 }
 
@@ -57,7 +66,7 @@ impl Signer {
                 return Ok(Err(refusal("the Iceberg catalog no longer signs requests")));
             };
             let text = describe(request, region, &grant);
-            if let Some(signature) = self.signatures.0.get(&text).filter(|_| !is_fresh) {
+            if let Some(signature) = self.signatures.get(&text, Instant::now()).filter(|_| !is_fresh) {
                 return Ok(Ok(signature.apply(request)));
             }
             let unreachable = |cause| HttpError::new(HttpErrorKind::Connect, NoSigner(cause));
@@ -75,7 +84,7 @@ impl Signer {
             // Lakekeeper puts this header among the signed ones, where S3 would store it with the object.
             let caching = signature.headers.remove(CACHE_CONTROL);
             if caching.as_ref().or(response.headers().get(CACHE_CONTROL)).is_some_and(|value| value == "private") {
-                self.signatures.0.insert(text, signature.clone());
+                self.signatures.add(text, signature.clone(), Instant::now());
             }
             return Ok(Ok(signature.apply(request)));
         }
@@ -143,5 +152,18 @@ impl Signature {
         *signed.uri_mut() = self.uri;
         signed.headers_mut().extend(self.headers);
         signed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_expires_although_it_is_used() {
+        let (signatures, now) = (Signatures::default(), Instant::now());
+        signatures.add("request".into(), Signature { uri: Uri::default(), headers: HeaderMap::new() }, now);
+        assert!(signatures.get("request", now + SIGNATURE_LIFE / 2).is_some());
+        assert!(signatures.get("request", now + SIGNATURE_LIFE).is_none());
     }
 }
