@@ -11,6 +11,7 @@ use std::error::Error;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use backon::ExponentialBuilder;
 use reqwest::{Certificate, NoProxy, Proxy};
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -128,6 +129,11 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
 /// Returns the `host:port` of a URL.
 pub(crate) fn address(url: &reqwest::Url) -> String {
     format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
+}
+
+/// Describes pauses that double up to a limit. They never run out, because a deadline ends the attempts.
+pub(crate) const fn doubling(first: Duration, longest: Duration) -> ExponentialBuilder {
+    ExponentialBuilder::new().with_min_delay(first).with_max_delay(longest).without_max_times()
 }
 
 /// Reads a `Retry-After` header, which holds either seconds or a date.

@@ -9,7 +9,10 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBackoff};
 use serde::Deserialize;
+
+use crate::net::doubling;
 
 /// The longest plausible replica lag. A catalog that returns an older state for longer has been restored to it.
 const LAG_MAX: Duration = Duration::from_secs(600);
@@ -121,23 +124,22 @@ impl Acknowledged {
 /// The backoff of a client that waits for the catalog to catch up.
 pub struct CatchingUp {
     began: Instant,
-    pause: Duration,
+    pauses: ExponentialBackoff,
 }
 
 impl Default for CatchingUp {
     fn default() -> Self {
-        Self { began: Instant::now(), pause: PAUSE }
+        Self { began: Instant::now(), pauses: doubling(PAUSE, PAUSE_MAX).build() }
     }
 }
 
 impl CatchingUp {
     /// Pauses before the next attempt. Returns false if the time is up.
     pub async fn wait(&mut self) -> bool {
-        if self.began.elapsed() + self.pause > WAIT_MAX {
+        let Some(pause) = self.pauses.next().filter(|pause| self.began.elapsed() + *pause <= WAIT_MAX) else {
             return false;
-        }
-        tokio::time::sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        };
+        tokio::time::sleep(pause).await;
         true
     }
 }

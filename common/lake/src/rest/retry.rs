@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBackoff};
 use http::Method;
 
 use super::metric;
 use super::transport::{Response, TransportError};
 use crate::error::answer::{Answer, Outcome};
-use crate::net::Profile;
+use crate::net::{Profile, doubling};
 
 /// The pause doubles with each attempt, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -17,13 +18,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 pub struct Backoff {
     profile: Profile,
     began: Instant,
-    pause: Duration,
+    pauses: ExponentialBackoff,
     only_connects: bool,
 }
 
 impl Backoff {
     pub fn new(profile: Profile) -> Self {
-        Self { profile, began: Instant::now(), pause: PAUSE_MIN, only_connects: false }
+        Self { profile, began: Instant::now(), pauses: doubling(PAUSE_MIN, PAUSE_MAX).build(), only_connects: false }
     }
 
     /// Repeats only the attempts to connect, for a caller that must see every response.
@@ -71,11 +72,10 @@ impl Backoff {
         cause: &'static str,
         retry_after: Option<Duration>,
     ) -> bool {
-        let pause = self.pause.max(retry_after.unwrap_or_default());
+        let pause = self.pauses.next().max(retry_after).unwrap_or_default();
         if pause > deadline.saturating_duration_since(Instant::now()) {
             return false;
         }
-        self.pause = (2 * self.pause).min(PAUSE_MAX);
         metrics::counter!(metric::RETRIES_TOTAL, "cause" => cause).increment(1);
         tokio::time::sleep(pause).await;
         true

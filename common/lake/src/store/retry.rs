@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBackoff};
 use object_store::{BackoffConfig, RetryConfig};
 
-use crate::net::Profile;
+use crate::net::{Profile, doubling};
 
 const OUTAGE_RETRIES: usize = 5;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -28,22 +29,22 @@ pub(super) fn for_outages(profile: Profile) -> RetryConfig {
 
 /// The pauses of one request to a busy store.
 pub(super) struct Backoff {
-    pause: Duration,
-    pause_max: Duration,
+    pauses: ExponentialBackoff,
     deadline: Instant,
 }
 
 impl Backoff {
     pub fn new(profile: Profile) -> Self {
         let (pause_max, total) = limits(profile);
-        Self { pause: PAUSE_MIN, pause_max, deadline: Instant::now() + total }
+        // The jitter lengthens a pause by half on average.
+        let pauses = doubling(PAUSE_MIN * 2 / 3, pause_max * 2 / 3).with_jitter().build();
+        Self { pauses, deadline: Instant::now() + total }
     }
 
     /// Pauses, and returns whether there is time for another attempt. It never gives up before the deadline, because
     /// `object_store` would then repeat the request at once, in spite of `retry_after`.
     pub async fn wait(&mut self, retry_after: Option<Duration>) -> bool {
-        let pause = self.pause.mul_f32(0.5 + fastrand::f32()).max(retry_after.unwrap_or_default());
-        self.pause = self.pause_max.min(2 * self.pause);
+        let pause = self.pauses.next().max(retry_after).unwrap_or_default();
         let left = self.deadline.saturating_duration_since(Instant::now());
         tokio::time::sleep(pause.min(left)).await;
         pause < left
