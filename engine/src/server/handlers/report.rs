@@ -117,7 +117,7 @@ fn of_rows(rows: &[Row], second_label: &str) -> Vec<Sample> {
     rows.iter().map(sample).collect()
 }
 
-fn of_delta(delta: &Delta) -> [Sample; 8] {
+fn of_delta(delta: &Delta) -> [Sample; 6] {
     [
         (names::DELTA_ROWS, delta.rows as f64),
         (names::DELTA_BYTES, delta.bytes as f64),
