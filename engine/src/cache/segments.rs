@@ -1,8 +1,11 @@
 //! The files of the disk cache: a sequence of segments to which entries are appended, and of which the oldest is evicted.
 //!
 //! A segment consists of a file with the bytes of its entries and a file with a record for each of them. Any part of an entry
-//! can therefore be read with one system call, like a part of a local data file. The libraries for disk caches only load
-//! whole entries, which makes a lookup several times slower.
+//! can therefore be read with one system call, like a part of a local data file.
+//!
+//! The disk cache of `foyer` 0.22 is no substitute. It loads only whole entries, on another thread. Even with an entry for each
+//! page of 8 kB, it takes 17 µs instead of 3 for a warm page, and 500 µs instead of 36 for a block. Its `clear` also leaves
+//! the bytes of the entries in its files, which an erasure must not do.
 //!
 //! Nothing is synced. A crash or damage can thus leave any bytes in both files, so a record has the checksum of its entry.
 
