@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::{fs, io};
 
 use coldfront_core::machine;
 use metrics::{Counter, counter};
 use tokio::sync::Semaphore;
 
 use super::base::{Error, Id, MINUTE_MS, Result, id_of, lock, now_ms, unix_ms};
-use super::files::disk::{Disk, DiskFile, TEMPORARY};
+use super::files::disk::{self, Disk, DiskFile, TEMPORARY};
 use super::files::run::{FILTER, PART, RUN, Run};
 use super::jobs::Jobs;
 use super::registry::{Index, Obstacle, Table, note_damage, note_torn};
@@ -22,8 +23,6 @@ pub(super) const DEFAULT: u64 = u64::MAX;
 const UNKNOWN: u64 = u64::MAX - 1;
 /// Whatever the setting is, half of the available space stays free, up to this size.
 const SPARE_BYTES: u64 = 2 << 30;
-/// The extension of the row copies that releases up to 0.5.0 have left.
-const FORMER_COPY: &str = "rows";
 /// The bounds of the pages that one lookup reads at a time.
 const REQUEST_PAGE_KB_MIN: u64 = 4 << 10;
 const REQUEST_PAGE_KB_MAX: u64 = 64 << 10;
@@ -34,6 +33,23 @@ pub const RECENT_MS: u64 = 10 * MINUTE_MS;
 pub fn directory_in_cache(cache: &Path, state: &Path) -> PathBuf {
     let state = state.canonicalize().unwrap_or_else(|_| state.to_owned());
     cache.join(format!("pgsql_tmp_index_{:08x}", id_of(state.as_os_str().as_encoded_bytes()) as u32))
+}
+
+/// Deletes the indexes in a directory that is no longer used for them.
+pub fn discard(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if ids_in(&entry.file_name().to_string_lossy()).is_some() {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the table and the index with whose IDs the name of a file begins, or `None` if the file is not ours.
+fn ids_in(name: &str) -> Option<(Id, Id)> {
+    let mut ids = name.split('-').map(|digits| Id::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32));
+    ids.next()?.zip(ids.next()?)
 }
 
 /// What needs space, which determines what may be evicted for it.
@@ -203,21 +219,22 @@ fn table_in(tables: &mut Tables, id: Id) -> Arc<Table> {
     tables.entry(id).or_insert_with(|| Arc::new(Table { id, ..Table::default() })).clone()
 }
 
-/// Reads the headers of all runs. Files that none of them names are dropped, and thereby removed.
+/// Reads the headers of all runs. Files that none of them names are dropped, and thereby removed. So are those of
+/// another format, which do not count as damaged.
 fn load(disk: &Arc<Disk>) -> Tables {
     let (mut tables, mut parts, mut headers) = (Tables::new(), HashMap::new(), Vec::new());
     let boot_time = machine::boot_time();
-    for entry in std::fs::read_dir(&disk.directory).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(&disk.directory).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let mut ids = name.split('-').map_while(|digits| Id::from_str_radix(digits, 16).ok());
-        let (Some(table), Some(id), Ok(metadata)) = (ids.next(), ids.next(), entry.metadata()) else { continue };
+        let (Some((table, id)), Ok(metadata)) = (ids_in(&name), entry.metadata()) else { continue };
         let file = || DiskFile::found(disk, entry.path(), &metadata, boot_time);
         match name.rsplit('.').next().unwrap_or_default() {
+            _ if !disk::has_current_format(&entry.path()) => file().remove(),
             kind @ (RUN | FILTER) => {
                 headers.push((table, id, kind.to_owned(), metadata.modified().map_or(0, unix_ms), file()))
             }
             PART => parts.extend([file()].map(|file| (file.identity, file))),
-            TEMPORARY | FORMER_COPY => file().remove(),
+            TEMPORARY => file().remove(),
             _ => {}
         }
     }
