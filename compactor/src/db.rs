@@ -24,8 +24,7 @@ SELECT v.schema_name::text, v.table_name::text, v.iceberg_table, coalesce(c.enab
        (SELECT coldfront._kept_seconds()) AS recovery_window_s,
        (SELECT coldfront._has_other_readers()) AS has_other_readers,
        EXISTS (SELECT FROM pg_index JOIN pg_class AS t ON t.oid = indrelid JOIN pg_namespace AS n ON n.oid = t.relnamespace
-                WHERE (n.nspname, t.relname) = (v.schema_name, v.table_name)
-                   OR (n.nspname, t.relname) = ('coldfront_base', v.foreign_table)) AS is_indexed,
+                WHERE (n.nspname, t.relname) = (v.schema_name, v.table_name)) AS is_indexed,
        ARRAY(SELECT coldfront._pinned_snapshots(v.iceberg_table)) AS pins,
        o.revision IS NOT NULL AS has_offload_policy, CASE WHEN o.bucket IS NOT NULL THEN o.min_bytes END AS offloaded_bytes,
        o.revision IS NOT NULL AND coldfront._offload_is_due(v) AS is_offload_due
