@@ -23,7 +23,6 @@ KINDS = {
     "Tiered by partitions": [CREATE + PARTITIONS, FILL, TIER.replace(")", ", method => 'partitions')"), ARCHIVE],
     "Tiered without a time column": [CREATE, FILL, "CALL coldfront.tier_table('t', 'xmin', '0')", ARCHIVE],
     "Iceberg table": [f"{CREATE} USING iceberg", FILL, DRAIN],
-    "Iceberg table as a view": ["SET coldfront.real_tables = off", f"{CREATE} USING iceberg", FILL, DRAIN],
 }
 # Any other error is a fault of the product or of the case, and must not reach the manual as a "No".
 REFUSALS = {"0A000", "42809", "55000", "22023"}
