@@ -191,9 +191,6 @@ def install_extensions(bare: Bare) -> list[str]:
 
 def run(arguments: argparse.Namespace) -> Counter:
     counts = Counter()
-    if ALL_KINDS.get(arguments.kind, HEAP).is_view:
-        print("fuzz: no searches, because a view has no indexes")
-        return counts
     with Bare(LOCAL / "tests" / f"fuzz-searches-{os.getpid()}", **SETTINGS) as bare, bare.pg.log.open(errors="replace") as log:
         extensions = install_extensions(bare)
         for number in itertools.count(arguments.first_round):

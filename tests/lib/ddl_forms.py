@@ -10,7 +10,7 @@ from archive import Archiver
 from bare import Bare
 
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0"}
-FORMS = ["wal", "lake", "view", "rows", "partitions"]
+FORMS = ["wal", "lake", "rows", "partitions"]
 MONTH = "date_trunc('month', now() AT TIME ZONE 'UTC')"
 
 
@@ -45,8 +45,8 @@ def create(db: psycopg.Connection, archiver: Archiver, form: str, columns: str, 
         db.execute("INSERT INTO t TABLE twin")
         archiver.call("register", "--table", f"{schema}.t", "--hot-period", "1 month", "--premake", "0")
     else:
-        db.execute(f"SET coldfront.real_tables = {form != 'view'}; CREATE TABLE t ({columns}) USING iceberg")
-        db.execute("RESET coldfront.real_tables; INSERT INTO t SELECT * FROM twin WHERE id < 5")
+        db.execute(f"CREATE TABLE t ({columns}) USING iceberg")
+        db.execute("INSERT INTO t SELECT * FROM twin WHERE id < 5")
         db.execute("SELECT coldfront.drain('t')")
         if form == "lake":
             db.execute(f"SELECT coldfront.set_write_path('{schema}', 't', 'lake')")

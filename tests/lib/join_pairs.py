@@ -100,9 +100,9 @@ def set_up(admin: psycopg.Connection, archiver: Archiver, is_cold: bool, cases: 
     joined = [table(is_cold, "joined", name) for name in sorted({case.joined for case in cases})]
     admin.execute(f"CREATE SCHEMA {targets[0].schema}")
     for each in targets + joined:
-        admin.execute(each.create(f"{COLUMNS}, PRIMARY KEY ({each.key})" if each.key else COLUMNS))
+        admin.execute(each.create(f"{COLUMNS}, PRIMARY KEY ({each.key})"))
         admin.execute(f"INSERT INTO {each} {TARGET_ROWS if each in targets else JOINED_ROWS}")
-        if each in targets and each.key:
+        if each in targets:
             admin.execute(f"CREATE INDEX ON {each} (k)")
     make_cold(admin, archiver, targets + joined)
     for each in joined:
@@ -114,7 +114,7 @@ def play(sessions: list[psycopg.Connection], archiver: Archiver, is_cold: bool, 
     admin, first, second = sessions
     target = table(is_cold, "target", case.target)
     names = {"t": target, "j": table(is_cold, "joined", case.joined), "cutoff": CUTOFF}
-    admin.execute(f"TRUNCATE {target.storage if not is_cold else target}; INSERT INTO {target} {TARGET_ROWS}")
+    admin.execute(f"TRUNCATE {target}; INSERT INTO {target} {TARGET_ROWS}")
     settle(admin, archiver, target)
     if case.estimate:
         admin.execute("UPDATE pg_class SET relpages = 1, reltuples = %s WHERE oid = %s::regclass", [case.estimate, str(target)])

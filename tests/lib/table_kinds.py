@@ -23,7 +23,6 @@ class Kind:
     # The method of tier_table().
     tiering: str | None = None
     is_partitioned: bool = False
-    is_view: bool = False
     # The hot period of a table that is tiered by xmin instead of `ts`.
     hot_period: str | None = None
 
@@ -36,12 +35,10 @@ KINDS = {
     "wal": Kind("wal"),
     "rows": Kind("wal", "rows"),
     "partitions-wal": Kind("wal", "partitions", is_partitioned=True),
-    "view-wal": Kind("wal", is_view=True),
     "lake": Kind("lake"),
     "partitioned-rows": Kind("wal", "rows", is_partitioned=True),
     "partitions-lake": Kind("lake", "partitions", is_partitioned=True),
     "partitioned-wal": Kind("wal", is_partitioned=True),
-    "view-lake": Kind("lake", is_view=True),
 }
 # The tables without a time column are not among KINDS, whose users expect `ts` to decide which rows are cold.
 ALL_KINDS = KINDS | {name: Kind("wal", "rows", hot_period=period) for name, period in HOT_PERIODS.items()}
@@ -57,16 +54,9 @@ class Table:
         return f"{self.schema}.{self.name}"
 
     @property
-    def storage(self) -> str:
-        """The relation that takes the triggers."""
-        if not self.kind.is_view:
-            return str(self)
-        return f'coldfront_base."{self}"' if self.kind.path else f"{self}_base"
-
-    @property
-    def key(self) -> str | None:
+    def key(self) -> str:
         """The columns of the primary key that this kind of table can have."""
-        return None if self.kind.is_view else "id, ts" if self.kind.is_partitioned else "id"
+        return "id, ts" if self.kind.is_partitioned else "id"
 
     def create(self, columns: str) -> str:
         """Returns the statements for the owner. A tiered table begins as a heap table."""
@@ -77,15 +67,9 @@ class Table:
                 f" CREATE TABLE {self}_old PARTITION OF {self} FOR VALUES FROM ('2020-01-01') TO ('{CUTOFF}'){using};"
                 f" CREATE TABLE {self}_new PARTITION OF {self} FOR VALUES FROM ('{CUTOFF}') TO ('2200-01-01')"
             )
-        if self.kind.is_view and using:
-            return f"SET coldfront.real_tables = off; CREATE TABLE {self} ({columns}){using}; RESET coldfront.real_tables"
-        if self.kind.is_view:
-            return f"CREATE TABLE {self.storage} ({columns}); CREATE VIEW {self} AS TABLE {self.storage}"
         return f"CREATE TABLE {self} ({columns}){using}"
 
     def drop_column(self, column: str) -> str:
-        if self.kind.is_view and not self.kind.path:
-            return f"DROP VIEW {self}; ALTER TABLE {self.storage} DROP {column}; CREATE VIEW {self} AS TABLE {self.storage}"
         return f"ALTER TABLE {self} DROP {column}"
 
 

@@ -40,7 +40,7 @@ def create(server: Postgres, tables: list[Table]) -> None:
         db.execute(f"CREATE TABLE calendar AS SELECT date '{CUTOFF}' AS day")
         for table in tables:
             # The days after the cutoff get partitions of their own, one in each round of maintenance.
-            definition = table.create(COLUMNS + (f", PRIMARY KEY ({table.key})" if table.key else ""))
+            definition = table.create(f"{COLUMNS}, PRIMARY KEY ({table.key})")
             db.execute(definition.replace(f"FROM ('{CUTOFF}')", "FROM ('2026-01-01')"))
             db.execute(f"CREATE TABLE twin.{table.name} ({COLUMNS})")
             on_both(db, table, "INSERT INTO {} " + ROWS.format(1, 300))

@@ -17,8 +17,6 @@ INSERT INTO t (id, ts, a) SELECT id + 100, ts, a + 1 FROM t WHERE id < 4;
 UPDATE t SET a = a + 10 WHERE id IN (1, 2);
 UPDATE t SET s = DEFAULT, a = DEFAULT, f = DEFAULT WHERE id = 5;
 UPDATE t SET g = 5 WHERE id = 1;
--- PostgreSQL rejects this on any view.
--- refuse-ok: 428C9
 UPDATE t SET g = DEFAULT WHERE id = 1;
 UPDATE t SET s = NULL WHERE id = 1;
 UPDATE t SET id = NULL;

@@ -11,8 +11,6 @@ def create(mode: Heap, admin: Session, script: Script, prewarms: bool) -> None:
     """Some types and values cannot be indexed. The oracle gets the same indexes, because they limit the size of values."""
     for table in script.tables:
         name = f"{mode.schema}.{table.name}"
-        if admin.run(f"SELECT relkind FROM pg_class WHERE oid = {literal(name)}::regclass").rows == [("v",)]:
-            mode.must(admin, f"ALTER TABLE {name} SET ACCESS METHOD iceberg")
         for column in table.columns:
             if admin.run(statement := f"CREATE INDEX ON {name} ({identifier(column.name)})").error not in ("", "42704", "42883", "54000"):
                 mode.must(admin, statement)

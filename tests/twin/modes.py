@@ -143,8 +143,7 @@ class Decoupled(Heap):
             f" WHERE p.pronamespace = to_regnamespace({literal(self.schema)})"
             " UNION ALL SELECT format('DROP %s IF EXISTS %s CASCADE', CASE c.relkind WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE"
             f" 'VIEW' END, c.oid::regclass) FROM pg_class c WHERE c.relnamespace = to_regnamespace({literal(self.schema)})"
-            " AND c.relkind IN ('v', 'm') AND c.relname NOT IN"
-            f" (SELECT table_name FROM coldfront.tiered_views WHERE schema_name = {literal(self.schema)})"
+            " AND c.relkind IN ('v', 'm')"
         )
         for (statement,) in on_top.rows or []:
             self.must(admin, statement)
@@ -175,7 +174,7 @@ class Wal(Decoupled):
 
 
 class Real(Wal):
-    """Like Wal, on a table of the access method."""
+    """Like Wal, on a table that CREATE TABLE has made."""
 
     name = "real"
 

@@ -22,14 +22,12 @@ def prepare(admin: Session) -> None:
 def hand_over(mode: Heap, admin: Session, script: Script) -> None:
     """Leaves `admin` with the owner's role, because a superuser's own statements run the canaries as that superuser."""
     mode.must(admin, f"ALTER SCHEMA {mode.schema} OWNER TO {ROLE}")
-    relations = f"FROM pg_class WHERE relnamespace = {literal(mode.schema)}::regnamespace AND relkind IN ('r', 'p', 'v')"
-    kinds = dict(mode.must(admin, f"SELECT relname, relkind {relations}").rows)
-    for name in kinds:
+    relations = f"FROM pg_class WHERE relnamespace = {literal(mode.schema)}::regnamespace AND relkind IN ('r', 'p')"
+    for (name,) in mode.must(admin, f"SELECT relname {relations}").rows:
         mode.must(admin, f"ALTER TABLE {mode.schema}.{identifier(name)} OWNER TO {ROLE}")
     mode.must(admin, f"SET ROLE {ROLE}; SET search_path = public")
     for table in script.tables:
         name = f"{mode.schema}.{table.name}"
         expression = f"canary() + {canaries.FOLDED}"
         mode.must(admin, f"ALTER TABLE {name} ADD CONSTRAINT canary CHECK ({expression} > 0)")
-        if kinds[table.name] != "v":
-            mode.must(admin, f"CREATE INDEX {table.name}_canary ON {name} (({expression}))")
+        mode.must(admin, f"CREATE INDEX {table.name}_canary ON {name} (({expression}))")

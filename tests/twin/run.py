@@ -247,7 +247,7 @@ def arguments_of(argv: list[str]) -> argparse.Namespace:
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds a statement may take (default 120)")
     parser.add_argument("--indexes", choices=["pages", "copies"], help="index each column, and read the rows from this source at first")
     parser.add_argument("--canaries", type=Path, metavar="LOG", help="run as an ordinary owner, and fail if this log shows its code with privileges")
-    parser.add_argument("--once", action="store_true", help="run only a sample of the scripts, which their names decide, on views and with tiering by partitions")
+    parser.add_argument("--once", action="store_true", help="run only a sample of the scripts, which their names decide, on tables from create_iceberg_table() and with tiering by partitions")
     parser.add_argument("--keep", action="store_true", help="leave the relations of the last file behind")
     parser.add_argument("--show", action="store_true", help="print what each statement gave")
     parser.add_argument("--refusals", action="store_true", help="print the statements that were refused where a script allows it")

@@ -12,17 +12,15 @@ CREATE TABLE by_rows (LIKE heap INCLUDING ALL, PRIMARY KEY (id));
 CREATE TABLE by_partitions (LIKE heap INCLUDING ALL) PARTITION BY RANGE (ts);
 CREATE TABLE by_partitions_old PARTITION OF by_partitions FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');
 CREATE TABLE by_partitions_new PARTITION OF by_partitions FOR VALUES FROM ('2021-01-01') TO ('2200-01-01');
-SET coldfront.real_tables = off;
-CREATE TABLE behind_view (id integer, ts date NOT NULL, v integer CHECK (v < 100)) USING iceberg;
-RESET coldfront.real_tables;
+CREATE TABLE without_key (id integer, ts date NOT NULL, v integer CHECK (v < 100)) USING iceberg;
 CREATE INDEX ON decoupled USING brin (ts);
 CREATE INDEX ON by_rows USING brin (ts);
 CREATE INDEX ON by_partitions USING brin (ts);
 INSERT INTO decoupled TABLE heap;
 INSERT INTO by_rows TABLE heap;
 INSERT INTO by_partitions TABLE heap;
-INSERT INTO behind_view TABLE heap;
-SELECT coldfront.drain('decoupled') + coldfront.drain('behind_view') AS drained \gset
+INSERT INTO without_key TABLE heap;
+SELECT coldfront.drain('decoupled') + coldfront.drain('without_key') AS drained \gset
 CALL coldfront.tier_table('by_rows', 'ts', make_interval(days => current_date - date '2021-01-01'));
 CALL coldfront.tier_table('by_partitions', 'ts', make_interval(days => current_date - date '2021-01-01'),
                           method => 'partitions');
@@ -42,7 +40,7 @@ END
 $$;
 
 -- Runs a statement on each table in place of @, and compares its rows with those of the heap table.
-CREATE PROCEDURE compare(statement text, tables text[] = '{decoupled, by_rows, by_partitions, behind_view}')
+CREATE PROCEDURE compare(statement text, tables text[] = '{decoupled, by_rows, by_partitions, without_key}')
     LANGUAGE plpgsql AS $$
 DECLARE
     template constant text := 'WITH r AS (%s) SELECT array_agg(r::text ORDER BY r::text) FROM r';
@@ -100,11 +98,11 @@ DECLARE
     name text;
 BEGIN
     BEGIN
-        INSERT INTO behind_view VALUES (0, '2020-01-01', 100);
+        INSERT INTO without_key VALUES (0, '2020-01-01', 100);
     EXCEPTION WHEN check_violation THEN
         GET STACKED DIAGNOSTICS name = TABLE_NAME;
     END;
-    ASSERT name = 'behind_view', format('the error names %s', name);
+    ASSERT name = 'without_key', format('the error names %s', name);
     INSERT INTO by_rows VALUES (1, '2022-01-01', 0);
     ASSERT false, 'a duplicate of a cold key was accepted';
 EXCEPTION WHEN unique_violation THEN
@@ -122,8 +120,7 @@ COPY copied TO STDOUT \g /dev/null
 ALTER TABLE copied ADD FOREIGN KEY (id) REFERENCES decoupled;
 CALL compare($$SELECT * FROM @ WHERE ts > '2020-01-01'$$, '{copied}');
 
--- The utility and object access hooks, a change of a relation's kind, and callers that pass an incomplete planner state.
-ALTER TABLE behind_view SET ACCESS METHOD iceberg;
+-- The utility and object access hooks, and callers that pass an incomplete planner state.
 ALTER TABLE decoupled ADD extra integer DEFAULT 1;
 CLUSTER decoupled USING decoupled_pkey;
 VACUUM by_rows;

@@ -63,7 +63,8 @@ class Round:
         self.dice = random.Random(f"{arguments.seed}/{number}")
         self.terms, self.archiver = Terms(self.dice), Archiver(bare, bare.dir)
         # Three rounds have all kinds, and the next three combine them differently.
-        rotation = random.Random(f"{arguments.seed}/kinds/{number // 3}").sample(list(KINDS), len(KINDS))[number % 3 :: 3]
+        order = random.Random(f"{arguments.seed}/kinds/{number // 3}").sample(list(KINDS), len(KINDS))
+        rotation = [order[at % len(order)] for at in range(number % 3, 9, 3)]
         self.kinds = dict(zip("abc", [arguments.kind] * 3 if arguments.kind in ALL_KINDS else rotation, strict=True)) | {"h": "heap"}
         kinds = {name: ALL_KINDS.get(kind, HEAP) for name, kind in self.kinds.items()}
         heap = Side(bare, [Table(f"heap{number}", name, kind.twin()) for name, kind in kinds.items()])
@@ -94,7 +95,7 @@ class Round:
         later = []
         for pair in zip(*(side.tables for side in sides), strict=True):
             name, kind, key = pair[0].name, pair[0].kind, pair[0].key if terms.chance(0.6) else None
-            self.relations.append(Relation(name, 0, key, not kind.is_view, kind.is_partitioned))
+            self.relations.append(Relation(name, 0, key, is_table=True, is_partitioned=kind.is_partitioned))
             columns, rows = [f"{column} {sql}" for column, sql in COLUMNS.items()], [terms.row(row_id) for row_id in range(1, IDS + 1)]
             rows += [] if key else self.dice.sample(rows, 2)
             if has_gap := terms.chance(0.4):
@@ -105,10 +106,9 @@ class Round:
                 self.require(side, table.create(", ".join(columns + [f"PRIMARY KEY ({key})"] * bool(key))))
                 self.require(side, f"INSERT INTO {name} ({NAMES}) VALUES {', '.join(rows)}")
                 rows.reverse()
-                if not kind.is_view:
-                    early, late = create_indexes(name, "k", "s", random.Random(f"{self.arguments.seed}/{self.number}/{name}"), ("brin (id)",))
-                    self.require(side, "; ".join(early))
-                    later.append((side, "; ".join(late)))
+                early, late = create_indexes(name, "k", "s", random.Random(f"{self.arguments.seed}/{self.number}/{name}"), ("brin (id)",))
+                self.require(side, "; ".join(early))
+                later.append((side, "; ".join(late)))
                 later += [(side, table.drop_column("gone"))] * has_gap + [(side, f"GRANT ALL ON {name} TO {USER}")] + [(side, f"ANALYZE {name}")] * is_analyzed
         self.require(self.twins.cold, "RESET ROLE")
         self.maintain("the first drains and archive passes", make_cold, self.twins.cold.tables)
@@ -221,7 +221,7 @@ class Round:
         replay = f"--seed {arguments.seed}{kind} --first-round {self.number} --routes {max(1, counts['statements'])}"
         print(f"--- {f'crash ({found.crash})' if found.crash else 'differs'}: {replay}\n-- {', '.join(self.remarks.values())}")
         for sql in [*(definition.create for definition in definitions), *(step.sql for step in found.steps)]:
-            print(f"{self.twins.cold.spell(sql)};")
+            print(f"{sql};")
         if not found.steps or found.steps[-1].sql != found.sql:
             print(f"at:   {found.sql}")
         print(f"heap: {found.heap.describe(found.cold)}\ncold: {found.cold.describe(found.heap)}", flush=True)

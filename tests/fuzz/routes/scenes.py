@@ -28,11 +28,6 @@ def as_owner(sql: str) -> str:
     return f"SET LOCAL ROLE {OWNER}; {sql}; RESET ROLE"
 
 
-def storage_of(name: str) -> str:
-    """Each side replaces this with the relation that takes the triggers of a table."""
-    return f"<storage of {name}>"
-
-
 class Scene:
     """Creating a scene sets the relations of `terms`, to which the statements then refer."""
 
@@ -110,26 +105,26 @@ class Scene:
     def logging_trigger(self, table: Relation) -> None:
         timing, body = self.terms.one_of("BEFORE", "AFTER"), self.log("OLD, NEW")
         if self.terms.chance(0.15):
-            self.trigger(storage_of(table.name), f"AFTER {self.events()}", "INITIALLY DEFERRED FOR EACH ROW", body, "CONSTRAINT TRIGGER")
+            self.trigger(table.name, f"AFTER {self.events()}", "INITIALLY DEFERRED FOR EACH ROW", body, "CONSTRAINT TRIGGER")
         elif self.terms.chance(0.25):
             when = self.terms.one_of("OLD IS DISTINCT FROM NEW", "OLD.v <> NEW.v", self.terms.test("old"))
-            self.trigger(storage_of(table.name), f"{timing} UPDATE", f"FOR EACH ROW WHEN ({when})", body)
+            self.trigger(table.name, f"{timing} UPDATE", f"FOR EACH ROW WHEN ({when})", body)
         else:
-            self.trigger(storage_of(table.name), f"{timing} {self.events()}", f"FOR EACH {self.terms.one_of('ROW', 'ROW', 'STATEMENT')}", body)
+            self.trigger(table.name, f"{timing} {self.events()}", f"FOR EACH {self.terms.one_of('ROW', 'ROW', 'STATEMENT')}", body)
 
     def changing_trigger(self, table: Relation) -> None:
         event = self.terms.one_of(*EVENTS)
         action = "RETURN NULL" if event == "DELETE" else self.terms.one_of("RETURN NULL", "NEW.v := NEW.v % 20 + 2")
         body = f"IF {self.terms.test(self.terms.one_of(*ROW_NAMES[event]))} THEN {action}; END IF"
-        self.trigger(storage_of(table.name), f"BEFORE {event}", "FOR EACH ROW", body)
+        self.trigger(table.name, f"BEFORE {event}", "FOR EACH ROW", body)
 
     def reading_trigger(self, table: Relation) -> None:
         table.is_active = True
         body = f"{self.log('count(*), sum(v)')} FROM {table.name}"
         if self.terms.chance(0.5):
-            self.trigger(storage_of(table.name), f"AFTER {self.events()}", f"FOR EACH ROW {OUTERMOST}", f"{body} WHERE id = coalesce(NEW.id, OLD.id)")
+            self.trigger(table.name, f"AFTER {self.events()}", f"FOR EACH ROW {OUTERMOST}", f"{body} WHERE id = coalesce(NEW.id, OLD.id)")
         else:
-            self.trigger(storage_of(table.name), f"{self.terms.one_of('BEFORE', 'AFTER')} {self.events()}", f"FOR EACH STATEMENT {OUTERMOST}", body)
+            self.trigger(table.name, f"{self.terms.one_of('BEFORE', 'AFTER')} {self.events()}", f"FOR EACH STATEMENT {OUTERMOST}", body)
 
     def transition_trigger(self, table: Relation) -> None:
         terms, event = self.terms, self.terms.one_of(*EVENTS)
@@ -145,12 +140,12 @@ class Scene:
             body = f"{self.log('n.id, j.v')} FROM {rows} JOIN {self.dice.choice(self.tables).name} AS j ON {terms.link('n', 'j')}"
             if (targets := self.tables[table.rank + 1 :]) and terms.chance(0.6):
                 body = f"UPDATE {self.dice.choice(targets).name} AS r SET v = r.v % 20 + 1 FROM {rows} WHERE {terms.link('r', 'n')}"
-        self.trigger(storage_of(table.name), f"AFTER {event}", clauses, body)
+        self.trigger(table.name, f"AFTER {event}", clauses, body)
 
     def counting_trigger(self, table: Relation) -> None:
         table.is_active = True
         body = f"UPDATE {self.counter.name} SET v = v % 20 + 1 WHERE id = coalesce(NEW.k, OLD.k)"
-        self.trigger(storage_of(table.name), f"AFTER {self.events()}", f"FOR EACH ROW {OUTERMOST}", body)
+        self.trigger(table.name, f"AFTER {self.events()}", f"FOR EACH ROW {OUTERMOST}", body)
 
     def policies(self, table: Relation) -> None:
         terms, name, readable = self.terms, table.name, self.tables[: table.rank]

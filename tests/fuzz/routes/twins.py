@@ -9,7 +9,6 @@ from bare import Bare
 from psycopg import pq
 from table_kinds import Table
 
-from routes.scenes import storage_of
 from routes.statements import Step
 from routes.terms import NAMES
 
@@ -64,19 +63,14 @@ class Side:
     def connect(self) -> None:
         self.db = self.bare.connect(options=f"-c search_path={self.schema} {OPTIONS}", prepare_threshold=None)
 
-    def spell(self, sql: str) -> str:
-        for table in self.tables:
-            sql = sql.replace(storage_of(table.name), table.storage)
-        return sql
-
     def run(self, sql: str) -> Outcome:
         if self.db.closed:
             return Outcome(state=CONNECTION_LOST)
         if not self.obeys_settings and sql.startswith("SET LOCAL enable_"):
             return Outcome("SET")
         if self.is_verbose:
-            print(f"{self.spell(sql)};", flush=True)
-        result = self.db.pgconn.exec_(self.spell(sql).encode())
+            print(f"{sql};", flush=True)
+        result = self.db.pgconn.exec_(sql.encode())
         if result.status == pq.ExecStatus.FATAL_ERROR:
             state = CONNECTION_LOST if self.db.closed else result.error_field(pq.DiagnosticField.SQLSTATE).decode()
             return Outcome(state=state, message=result.error_message.decode(errors="replace").splitlines()[0])

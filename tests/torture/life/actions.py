@@ -131,18 +131,17 @@ def retention(scene: Scene, chance: random.Random, table: Table) -> None:
     as_owner(scene, tiering_call(table, 30, period), f"CALL coldfront.archive_now('{table.name}')")
 
 
-@action(errors=r"cannot change the columns of public\.behind_view because view \S+ depends on it", weight=4)
+@action(weight=4)
 def migration(scene: Scene, chance: random.Random, table: Table) -> None:
-    """A table that appears as a view cannot lose a column while a rollup reads it."""
     name, column = table.name, f"c{chance.randrange(3)}"
     choices = [
         f"ALTER TABLE {name} ADD COLUMN IF NOT EXISTS {column} int",
         f"ALTER TABLE {name} ADD COLUMN IF NOT EXISTS {column} int DEFAULT {chance.randrange(100)}",
         f"ALTER TABLE {name} DROP COLUMN IF EXISTS {column}",
         f"ALTER TABLE {name} ALTER {column} TYPE bigint",
+        f"CREATE INDEX IF NOT EXISTS {name}_note ON {name} (note)",
+        f"DROP INDEX IF EXISTS {name}_note",
     ]
-    if not table.is_view:
-        choices += [f"CREATE INDEX IF NOT EXISTS {name}_note ON {name} (note)", f"DROP INDEX IF EXISTS {name}_note"]
     scene.migrated.add(name)
     with scene.columns_lock:
         in_journal(scene, table, f"{chance.choice(choices)} {journal.ANY_RESULT}")

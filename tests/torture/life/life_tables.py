@@ -22,7 +22,7 @@ class Table:
     # The arguments of tier_table(), apart from the hot period. An Iceberg table has none.
     tiering: str | None = None
     expires: bool = False
-    is_view: bool = False
+    has_key: bool = True
     is_partitioned: bool = False
     # The application partitions it by the list of accounts first, and also uses those partitions by name.
     has_lists: bool = False
@@ -32,7 +32,7 @@ class Table:
         return "id, ts, account" if self.has_lists else "id, ts"
 
     def definition(self) -> str:
-        plain = f"CREATE TABLE {self.name} ({COLUMNS}{'' if self.is_view else f', PRIMARY KEY ({self.key})'})"
+        plain = f"CREATE TABLE {self.name} ({COLUMNS}{f', PRIMARY KEY ({self.key})' if self.has_key else ''})"
         return f"{plain} PARTITION BY LIST (account)" if self.has_lists else plain
 
     def lists(self) -> dict[str, str]:
@@ -41,8 +41,6 @@ class Table:
         return {name: f"CREATE TABLE {name} PARTITION OF {self.name} FOR VALUES IN {values}" for name, values in accounts.items()}
 
     def on_primary(self, now: datetime, years: int) -> list[str]:
-        if self.is_view:
-            return [f"SET LOCAL coldfront.real_tables = off; {self.definition()} USING iceberg"]
         index = f"CREATE INDEX ON {self.name} (account)"
         if self.tiering is None:
             return [f"{self.definition()} USING iceberg", index]
@@ -65,7 +63,7 @@ class Table:
 TABLES = [
     Table("direct"),
     Table("on_path_lake"),
-    Table("behind_view", is_view=True),
+    Table("without_key", has_key=False),
     Table("by_rows", "time_column => 'ts', method => 'rows'", expires=True),
     Table("by_partitions", "time_column => 'ts', method => 'partitions'", expires=True, is_partitioned=True),
     Table("by_lists", "time_column => 'ts'", is_partitioned=True, has_lists=True),
@@ -90,7 +88,7 @@ def statement(chance: random.Random, table: Table, now: datetime) -> str:
         f"SELECT account, count(*), sum(amount), max(ts) FROM {name} WHERE {used} GROUP BY 1",
         oldest,
     ]
-    if not table.is_view:
+    if table.has_key:
         choices += [
             f"INSERT INTO {name} ({NAMES}) {oldest}",
             f"INSERT INTO {name} ({NAMES}) {oldest} ON CONFLICT ({table.key}) DO UPDATE SET amount = excluded.amount + 2 RETURNING amount",

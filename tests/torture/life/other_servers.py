@@ -82,7 +82,7 @@ class Staging:
                 # As with a migration that is tried here first, production has not published this name yet.
                 new = f"staged{first}"
                 db.execute(f"CREATE TABLE {new}_was AS SELECT {NAMES} FROM {name}_was WHERE id < 0; CREATE TABLE {new} USING iceberg AS TABLE {new}_was")
-            if chance.random() < 0.5 and len(tables) > TABLES_MIN and not table.is_view:
+            if chance.random() < 0.5 and len(tables) > TABLES_MIN:
                 db.execute(f"DROP TABLE {name} CASCADE; DROP TABLE {name}_was")
             else:
                 db.execute(f"CALL coldfront.erase_deleted_rows('{name}')")

@@ -12,8 +12,8 @@ import psycopg
 from installation import Installation
 from life_tables import COMPARED_DAYS, TABLES
 
-# A view has no key, and the changes of a partition arrive under its own name.
-FOLLOWED = [table.name for table in TABLES if not (table.is_view or table.is_partitioned)]
+# A deletion names its row by the key, and the changes of a partition arrive under its own name.
+FOLLOWED = [table.name for table in TABLES if table.has_key and not table.is_partitioned]
 CHANGE = re.compile(r"table public\.(\w+): (INSERT|UPDATE|DELETE): (?:old-key: .* new-tuple: )?id\[bigint\]:(\d+)(?:.* amount\[numeric\]:(\S+))?")
 AMOUNTS = "SELECT id, amount::text FROM {} WHERE ts >= %s"
 
