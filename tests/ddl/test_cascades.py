@@ -33,8 +33,7 @@ PARTITION = "CREATE TABLE t PARTITION OF p DEFAULT USING iceberg"
 # The objects that lead to t, the statement that drops them, and what undrop_table() needs afterward.
 CASCADES = {
     "inheritance": (
-        "CREATE TABLE p (id int CHECK (id > 0)); CREATE TABLE m () INHERITS (p) USING iceberg;"
-        "CREATE TABLE t (v serial) INHERITS (m) USING iceberg",
+        "CREATE TABLE p (id int CHECK (id > 0)); CREATE TABLE m () INHERITS (p) USING iceberg;CREATE TABLE t (v serial) INHERITS (m) USING iceberg",
         "DROP TABLE IF EXISTS missing, p CASCADE",
         "",
     ),
@@ -121,11 +120,8 @@ def test_a_cascade_drops_columns_and_then_the_table(bare, db, tmp_path, form):
         db.execute(f"UPDATE t SET n = n + 1 WHERE id = 1; UPDATE twin SET n = n + 1 WHERE id = 1; {drop}")
         assert_same(db)
     db.execute(f"ALTER TABLE t OWNER TO {name}")
-    if form == "view":
-        fails(db, f"DROP OWNED BY {name}", "0A000")
-    else:
-        db.execute(f"DROP OWNED BY {name}")
-        assert value(db, "SELECT count(*) FROM coldfront.dropped_tables WHERE schema_name = current_schema") == 1
+    db.execute(f"DROP OWNED BY {name}")
+    assert value(db, "SELECT count(*) FROM coldfront.dropped_tables WHERE schema_name = current_schema") == 1
 
 
 def test_a_cascade_drops_the_last_column(db):
@@ -168,11 +164,10 @@ def test_a_partitioned_partition_that_keys_refer_to_is_detached(db, leaves, shop
 
 
 @pytest.mark.slow(keep=2)
-@pytest.mark.parametrize("is_real", [True, False])
 @pytest.mark.parametrize("command", ["ANALYZE (VERBOSE off{})", "VACUUM (ANALYZE{})"])
-def test_analyze_skips_locked_and_dropped_tables(bare, db, is_real, command):
+def test_analyze_skips_locked_and_dropped_tables(bare, db, command):
     name, warnings = value(db, "SELECT current_schema"), []
-    db.execute(f"SET coldfront.real_tables = {is_real}; SET client_min_messages = warning; CREATE TABLE h (id int)")
+    db.execute("SET client_min_messages = warning; CREATE TABLE h (id int)")
     for table in "abc":
         db.execute(f"CREATE TABLE {table} USING iceberg AS SELECT 1 AS id; SELECT coldfront.drain('{table}')")
     db.add_notice_handler(lambda notice: warnings.append(notice.message_primary))

@@ -57,14 +57,6 @@ def test_a_column_in_place_of_one_that_was_added_last(db, env, table):
     assert seen(env, table)[0] == ["id", "v", "n", "b"]
 
 
-def test_columns_that_were_renamed_in_the_view_alone(db, env, schema, table):
-    """As release 0.1.0 did."""
-    db.execute("SELECT coldfront._unguarded(NULL, 'ALTER VIEW t RENAME id TO x; ALTER VIEW t RENAME n TO id; ALTER VIEW t RENAME x TO n')")
-    db.execute("ALTER TABLE t ADD CONSTRAINT c CHECK (n > 0)")
-    assert seen(env, table)[0] == ["n", "v", "id"]
-    fails(db, "INSERT INTO t (n) VALUES (0)", "23514")
-
-
 @pytest.mark.slow(keep=1)
 def test_alter_and_truncate_require_their_privileges(db, schema, table):
     db.execute(f"CREATE ROLE changes; CREATE ROLE empties; GRANT USAGE ON SCHEMA {schema} TO changes, empties; GRANT SELECT, TRUNCATE ON t TO empties")
@@ -80,20 +72,15 @@ def test_alter_and_truncate_require_their_privileges(db, schema, table):
         owners = db.execute("SELECT DISTINCT relowner::regrole::text FROM pg_class WHERE relname = %s AND relkind IN ('r', 'f')", [table]).fetchall()
         assert owners == [("changes",)], "what the statement made anew is the owner's"
     finally:
-        db.execute("RESET ROLE; ALTER VIEW t OWNER TO CURRENT_USER; DROP OWNED BY changes, empties; DROP ROLE changes, empties")
+        db.execute("RESET ROLE; ALTER TABLE t OWNER TO CURRENT_USER; DROP OWNED BY changes, empties; DROP ROLE changes, empties")
 
 
 @pytest.mark.slow(keep=1)
 def test_what_stands_in_the_way(db, env, table):
-    for statement, state in {
-        "ALTER TABLE t ADD PRIMARY KEY (id)": "0A000", "ALTER TABLE t ADD k bigint GENERATED ALWAYS AS IDENTITY": "0A000",
-        "ALTER TABLE t ENABLE ROW LEVEL SECURITY": "0A000", "ALTER TABLE t ADD x int, SET ACCESS METHOD heap": "0A000",
-        "ALTER TABLE t ADD x regclass": "0A000", "ALTER TABLE t DROP id": "0A000",
-    }.items():  # fmt: skip
-        error = fails(db, statement, state)
-        assert "t" in error.diag.message_primary
-    db.execute("CREATE VIEW above AS SELECT id FROM t")
-    assert "above" in fails(db, "ALTER TABLE t DROP v", "2BP01").diag.message_primary
+    for statement in "ALTER TABLE t ADD x regclass", "ALTER TABLE t DROP id":
+        assert "t" in fails(db, statement, "0A000").diag.message_primary
+    db.execute("CREATE VIEW above AS SELECT id, v FROM t")
+    assert "above" in fails(db, "ALTER TABLE t DROP v", "2BP01").diag.message_detail
     db.execute("ALTER TABLE t ADD w text; DROP VIEW above")
     assert db.execute("SELECT * FROM t WHERE id = 1").fetchall() == [(1, "v1", 1, None)]
 
@@ -101,7 +88,7 @@ def test_what_stands_in_the_way(db, env, table):
 def test_any_change_of_type_keeps_the_order_of_the_columns(db, table):
     db.execute("ALTER TABLE t ALTER v TYPE integer USING length(v), ALTER n TYPE smallint; INSERT INTO t VALUES (99, 5, 6)")
     assert db.execute("SELECT * FROM t WHERE id IN (1, 99) ORDER BY id").fetchall() == [(1, 2, 1), (99, 5, 6)]
-    assert db.execute("SELECT relkind FROM pg_class WHERE oid = 't'::regclass").fetchone() == ("v",)
+    assert db.execute("SELECT relkind FROM pg_class WHERE oid = 't'::regclass").fetchone() == ("r",)
 
 
 @pytest.mark.slow(keep=1)
@@ -171,14 +158,13 @@ def test_collations_are_looked_at_first(db, schema, table):
         assert '"v"' in fails(db, make, state, params=[schema, described]).diag.message_primary
 
 
-def test_a_foreign_key_is_refused_as_at_creation(db, table):
-    db.execute("CREATE TABLE parent (id bigint PRIMARY KEY); INSERT INTO parent SELECT id FROM t; SET coldfront.real_tables = off")
-    due = fails(db, "CREATE TABLE made (id bigint REFERENCES parent) USING iceberg", "0A000").diag
-    for statement in (
-        "ADD FOREIGN KEY (id) REFERENCES parent", "ADD CONSTRAINT x FOREIGN KEY (id) REFERENCES parent NOT VALID", "ADD p bigint REFERENCES parent",
-    ):  # fmt: skip
-        error = fails(db, f"ALTER TABLE t {statement}", "0A000").diag
-        assert (error.message_primary, error.message_hint) == (due.message_primary.replace("made", "t"), due.message_hint)
+def test_a_foreign_key_covers_old_and_new_rows(db, table):
+    add = "ALTER TABLE t ADD FOREIGN KEY (id) REFERENCES parent"
+    db.execute("CREATE TABLE parent (id bigint PRIMARY KEY); INSERT INTO parent SELECT id FROM t WHERE id > 1")
+    fails(db, add, "23503")
+    db.execute(f"INSERT INTO parent VALUES (1); {add}")
+    fails(db, "INSERT INTO t (id) VALUES (11)", "23503")
+    fails(db, "DELETE FROM parent WHERE id = 1", "23503")
     db.execute("ALTER TABLE t ADD IF NOT EXISTS id bigint REFERENCES parent")
 
 

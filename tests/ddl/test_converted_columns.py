@@ -248,7 +248,7 @@ def test_past_states_dropped_tables_and_dumps_have_the_values(t):
     t.agree(*QUERIES)
     pg = t.lake.server.pg
     dump = pg.tool("pg_dump", "-h", "127.0.0.1", "-p", str(pg.port), "-U", pg.user, "--data-only", "--include-foreign-data=coldfront",
-                   f"--table=coldfront_cold.{SCHEMA}?{t.name}*", pg.dbname)  # fmt: skip
+                   f"--table-and-children={SCHEMA}.{t.name}", pg.dbname)  # fmt: skip
     assert "9\t2020-01-10 00:00:00+00\t17.50\t-0.40\n" in dump.stdout
 
 

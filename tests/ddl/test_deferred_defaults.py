@@ -171,7 +171,7 @@ def test_defaults_that_raw_sql_cannot_be_shown(t: Twins, column: str) -> None:
 
 def test_columns_whose_names_differ_only_in_case(t: Twins) -> None:
     t.create()
-    assert t.alter('ADD "V" int DEFAULT 1, ADD filename text DEFAULT \'f\'') == 0
+    assert t.alter("ADD \"V\" int DEFAULT 1, ADD filename text DEFAULT 'f'") == 0
     for _ in "before", "after":
         t.both("INSERT INTO {0} SELECT max(id) + 1, 'a', 2, 'b' FROM {0}")
         t.drain()
@@ -244,7 +244,7 @@ def test_past_states_dropped_tables_and_dumps_have_the_default(t: Twins) -> None
     assert t.hidden() == ["n"]
     pg = t.bare.pg
     dump = pg.tool("pg_dump", "-h", "127.0.0.1", "-p", str(pg.port), "-U", pg.user, "--data-only", "--include-foreign-data=coldfront",
-                   f"--table=coldfront_cold.{t.schema}?t*", pg.dbname)  # fmt: skip
+                   f"--table={t.schema}.t", pg.dbname)  # fmt: skip
     assert "9\tv9\t5\n" in dump.stdout
 
 

@@ -60,9 +60,8 @@ def test_cold_rows_follow_a_label(bare, db, tmp_path, form):
     create(db, Archiver(bare, tmp_path), form, "m mood, k kept, a mood[], p pair[]", values)
     for table in ("t", "twin"):
         db.execute(f"UPDATE {table} SET k = 'sad' WHERE id = 1; ALTER TABLE {table} ADD CHECK (id < 0) NOT VALID")
-    db.execute(f"""CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END';
-        CREATE TRIGGER refuse BEFORE INSERT OR UPDATE OR DELETE ON {f'coldfront_base."{name}.t"' if form == "view" else "t"}
-            FOR EACH ROW EXECUTE FUNCTION refuse();
+    db.execute("""CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END';
+        CREATE TRIGGER refuse BEFORE INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION refuse();
         PREPARE t AS SELECT id FROM t WHERE m = 'ok' ORDER BY id; EXECUTE t""")
     with db.transaction(force_rollback=True):
         db.execute(RENAME("ok", "fine"))

@@ -18,7 +18,7 @@ from probe import fails
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "20", "coldfront.engine_wait_ms": "60s"}
-FORMS = ["wal", "lake", "view", "by_rows", "by_partitions"]
+FORMS = ["wal", "lake", "by_rows", "by_partitions"]
 COLUMNS = """id int NOT NULL, ts date NOT NULL, gone text, r numeric(3,3), long numeric(18,18), longest numeric(38,38),
     rs numeric(2,2)[], b bpchar, c char(4), v varchar, d public.code, bs bpchar[], also_gone int8,
     f float8, bytes bytea, span interval, days daterange, tags text[], pair public.pair"""
@@ -38,7 +38,7 @@ ODD_SETTINGS = """SET array_nulls = off; SET datestyle = 'SQL, DMY'; SET interva
 
 def create(db: psycopg.Connection, form: str) -> None:
     method = {"by_partitions": "PARTITION BY RANGE (ts)", "by_rows": "", "heap": ""}.get(form, "USING iceberg")
-    db.execute(f"CREATE SCHEMA {form}; SET coldfront.real_tables = {form != 'view'}")
+    db.execute(f"CREATE SCHEMA {form}")
     db.execute(f"CREATE TABLE {form}.t ({COLUMNS}) {method}")
     if form == "by_partitions":
         db.execute(f"CREATE TABLE {form}.old PARTITION OF {form}.t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01')")
@@ -135,10 +135,10 @@ def test_a_bpchar_keeps_its_spaces_and_is_compared_without_them(db, form):
         "SELECT id, b, bs, concat(b, '|'), coalesce(b, c) FROM t",
         "SELECT id, b FROM t WHERE b = 'a'",
         "SELECT b::text, count(*) FROM t GROUP BY b",
-        "SELECT count(DISTINCT b), max(b COLLATE \"C\")::text, sum(octet_length(b)) FROM t",
+        'SELECT count(DISTINCT b), max(b COLLATE "C")::text, sum(octet_length(b)) FROM t',
         "SELECT count(*) FROM (SELECT DISTINCT b FROM t) AS s",
         "SELECT count(*) FROM (SELECT b FROM t UNION SELECT c FROM t) AS s",
-        "SELECT id, count(*) OVER (PARTITION BY b), rank() OVER (ORDER BY b COLLATE \"C\") FROM t",
+        'SELECT id, count(*) OVER (PARTITION BY b), rank() OVER (ORDER BY b COLLATE "C") FROM t',
         "SELECT x.b, y.b, count(*) FROM t AS x JOIN t AS y USING (b) GROUP BY x.id, y.id, 1, 2",
         "SELECT count(*) FROM t JOIN heap.t AS h USING (b)",
     ]
@@ -337,7 +337,7 @@ CLEAN = 'id,name,amount\n1,"a, b",0.10\n2,,0.20\n'
         ("\n" + CLEAN.replace("\n", "\r\r\n"), None),
         ("Sales\n" + CLEAN, "begins with a title, so row 2"),
         ('"Sales, by day",,\n,,\n' + CLEAN, "begins with a title, so row 3"),
-        ('Sales, 2024\n\nid;name;amount\n1;a, b;0.10\n2;;0.20\n', "begins with a title, so row 3"),
+        ("Sales, 2024\n\nid;name;amount\n1;a, b;0.10\n2;;0.20\n", "begins with a title, so row 3"),
         ('id, name, amount\n1, "a, b", 0.10\n2, , 0.20\n', "spaces after the delimiters"),
         (CLEAN.replace("0.20", " 0.20 "), None),
     ],

@@ -14,7 +14,7 @@ from twin_tables import NEW, OLD, SETTINGS
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
-TABLES = [Table("app", name.replace("-", "_"), KINDS[name]) for name in ("wal", "rows", "partitions-wal", "view-lake", "partitioned-rows")]
+TABLES = [Table("app", name.replace("-", "_"), KINDS[name]) for name in ("wal", "rows", "partitions-wal", "lake", "partitioned-rows")]
 INSERT = "INSERT INTO {} SELECT generate_series({}), {}"
 
 
@@ -44,8 +44,7 @@ def reltuples(db, table: Table | str) -> float:
 @pytest.mark.parametrize("table", TABLES, ids=str)
 def test_reltuples_counts_all_rows(site, db, table):
     assert reltuples(db, table) == 100
-    others = [] if table.kind.is_view else ["VACUUM {}", "CREATE INDEX ON {} (id)", "REINDEX TABLE {}", "VACUUM FULL {}"]
-    for statement in ["ANALYZE {}", *others]:
+    for statement in "ANALYZE {}", "VACUUM {}", "CREATE INDEX ON {} (id)", "REINDEX TABLE {}", "VACUUM FULL {}":
         db.execute(statement.format(table))
         assert reltuples(db, table) == 100, statement
     with db.transaction(force_rollback=True):
@@ -126,7 +125,7 @@ def test_reltuples_takes_no_lock_and_follows_the_end_of_a_table(site, db):
     [
         "SELECT schemaname FROM pg_tables WHERE tableowner = 'app'",
         "SELECT table_schema FROM information_schema.tables WHERE table_name LIKE '%rows_old'",
-        "SELECT table_schema FROM information_schema.columns WHERE table_name LIKE '%view_lake'",
+        "SELECT table_schema FROM information_schema.columns WHERE table_name IN ('lake', 'app.lake')",
     ],
 )
 def test_only_a_superuser_finds_the_parts_in_lists_of_tables(site, query):

@@ -147,14 +147,14 @@ def test_cursors_keep_their_state(db):
 
 
 def test_functions_and_triggers_see_the_rows_so_far(db):
-    for name, target in ("heap", "heap"), ("t", 'coldfront_cold."public.t"'):
+    for name in "heap", "t":
         db.execute(f"""
             CREATE TABLE seen_{name} (n bigint);
             CREATE FUNCTION count_{name}() RETURNS bigint LANGUAGE plpgsql AS $$
                 DECLARE c bigint; BEGIN c := count(*) FROM {name}; RAISE 'undo'; EXCEPTION WHEN raise_exception THEN RETURN c; END $$;
             CREATE FUNCTION log_{name}() RETURNS trigger LANGUAGE plpgsql AS $$
                 BEGIN INSERT INTO seen_{name} SELECT sum(n) FROM {name}; RETURN NULL; END $$;
-            CREATE TRIGGER log AFTER UPDATE ON {target} FOR EACH ROW WHEN (NEW.id % 500 = 0) EXECUTE FUNCTION log_{name}()""")
+            CREATE TRIGGER log AFTER UPDATE ON {name} FOR EACH ROW WHEN (NEW.id % 500 = 0) EXECUTE FUNCTION log_{name}()""")
     for step in 150, 400:
         both(db, f"INSERT INTO {{t}} SELECT g, 0, CASE g % {step} WHEN 0 THEN count_{{t}}() END FROM generate_series(1, 900) AS g")
     both(db, UPDATE, "TABLE seen_{t}")

@@ -67,9 +67,9 @@ def test_the_archiver_identifies_a_row_that_is_too_large(bare, db, tmp_path):
     assert db.execute("SELECT count(*) FROM events").fetchone() == (20,)
 
 
-def test_a_view_with_as_many_columns_as_a_heap_table(db):
+def test_a_table_with_as_many_columns_as_a_heap_table(db):
     columns = ", ".join(f"c{number} int" for number in range(1600))
-    db.execute(f"SET LOCAL coldfront.real_tables = off; CREATE TABLE wide ({columns}) USING iceberg")
+    db.execute(f"CREATE TABLE wide ({columns}) USING iceberg")
     db.execute("INSERT INTO wide (c0, c1599) VALUES (1, 2)")
     db.execute("SELECT coldfront.drain('wide')")
     db.execute("UPDATE wide SET c1599 = 3")

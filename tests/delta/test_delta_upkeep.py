@@ -30,11 +30,10 @@ def db(bare):
         yield connection
 
 
-@pytest.mark.parametrize("name", ["real", "view"])
-def test_domains_that_refuse_null(db, name):
-    db.execute(f"CREATE SCHEMA of_{name}; SET search_path = of_{name}")
+def test_domains_that_refuse_null(db):
+    db.execute("CREATE SCHEMA domains; SET search_path = domains")
     db.execute("CREATE DOMAIN required AS int NOT NULL; CREATE DOMAIN code AS char(4) CHECK (VALUE IS NOT NULL); CREATE DOMAIN nested AS code")
-    db.execute(f"SET LOCAL coldfront.real_tables = {name == 'real'}; CREATE TABLE d (x required, c nested) USING iceberg")
+    db.execute("CREATE TABLE d (x required, c nested) USING iceberg")
     db.execute("INSERT INTO d VALUES (1, 'a'), (2, 'b'), (3, 'c'); SELECT coldfront.drain('d')")
     assert db.execute("DELETE FROM d WHERE x = 1").rowcount == 1
     assert db.execute("UPDATE d SET c = 'z' WHERE x = 2").rowcount == 1

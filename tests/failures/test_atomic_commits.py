@@ -76,13 +76,13 @@ class Site:
         self.db.execute("CREATE SCHEMA twin")
 
     def table(self, kind: str = "lake") -> str:
-        """Creates a "lake", "wal", "view", "tiered" or "unarchived" table with 100 rows, of which the first 60 are old.
+        """Creates a "lake", "wal", "created", "tiered" or "unarchived" table with 100 rows, of which the first 60 are old.
 
-        Only a transaction that writes to a view on the path lake changes nothing in PostgreSQL."""
+        A "created" one comes from create_iceberg_table(), and has the path lake."""
         name = f"{kind}_{next(_numbers)}"
         if kind in ("lake", "wal"):
             recovery.create_table(self.db, name, COLUMNS, kind)
-        elif kind == "view":
+        elif kind == "created":
             create(self.db, "public", name, COLUMNS.replace(" NOT NULL", ""))
         else:
             recovery.create_partitioned(self.stack.pg, name, COLUMNS, [-4, 0])
@@ -157,7 +157,7 @@ def site(servers) -> Iterator[Site]:
 @pytest.mark.parametrize("victim", ["server", "engine"])
 def test_a_kill_during_the_publication_of_dml_ddl_and_drains(site: Site, victim: str, moment: str) -> None:
     changes = {site.table("tiered"): f"{TO_HEAP}; {TO_LAKE}", **{site.table(): change for change in (insert(101), "TRUNCATE {0}", RENAME, ADD_COLUMN)}}
-    drained, lone = site.table("wal"), site.table("view")
+    drained, lone = site.table("wal"), site.table("created")
     site.db.execute(joint(f"{UPDATE}; {insert(101)}", drained))
     before = {table: rows(site.db, table) for table in changes}
     statements = {**{table: joint(change, table) for table, change in changes.items()}, drained: DRAIN.format(drained), lone: UPDATE.format(lone)}
@@ -463,7 +463,7 @@ def test_a_base_backup_beside_its_original(site: Site) -> None:
 
 @pytest.mark.slow
 def test_a_template_copy_follows_its_original_until_a_joint_commit(site: Site) -> None:
-    table = site.table("view")
+    table = site.table("created")
     site.db.close()
     with site.stack.connect(dbname="postgres") as admin:
         admin.execute(f"CREATE DATABASE staging TEMPLATE {site.stack.pg.dbname}")

@@ -311,9 +311,9 @@ def test_constraints_and_triggers_see_every_row(db, files):
     assert db.execute(f"COPY t FROM '{url}'").rowcount == 500
 
 
-def test_views_and_tiered_tables(db, files):
+def test_renamed_columns_and_tiered_tables(db, files):
     url = files.put("a.parquet", numbers(1000))
-    db.execute("RESET ROLE; SET coldfront.real_tables = off; CREATE TABLE v (id bigint, old text) USING iceberg; RESET coldfront.real_tables")
+    db.execute("RESET ROLE; CREATE TABLE v (id bigint, old text) USING iceberg")
     db.execute("ALTER TABLE v RENAME old TO v; CREATE TABLE tiers (id bigint, v text, at date DEFAULT '2020-01-05') PARTITION BY RANGE (at)")
     db.execute("CREATE TABLE part PARTITION OF tiers FOR VALUES FROM ('2020-01-01') TO ('2020-02-01')")
     db.execute("CALL coldfront.tier_table('tiers', time_column => 'at', hot_period => '1 month', method => 'partitions')")

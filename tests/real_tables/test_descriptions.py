@@ -9,7 +9,7 @@ SIZE = "SELECT coldfront.table_size('v')"
 
 
 @pytest.fixture
-def view(db, schema):
+def table(db, schema):
     db.execute("""SELECT coldfront.create_iceberg_table(%s, 'v', '[{"name": "id", "type": "integer"}]')""", [schema])
 
 
@@ -26,7 +26,7 @@ def test_a_description_follows_the_table(db, schema):
     fails(db, "SELECT coldfront.table_size('t')", "42809")
 
 
-def test_a_repeated_statement_does_not_query_the_registry(db, view):
+def test_a_repeated_statement_does_not_query_the_registry(db, table):
     db.execute("CREATE VIEW plain AS SELECT 1")
     scans = "SELECT seq_scan + idx_scan FROM pg_stat_xact_all_tables WHERE relid = 'coldfront.tiered_views'::regclass"
 
@@ -43,7 +43,7 @@ def test_a_repeated_statement_does_not_query_the_registry(db, view):
         assert run() == run()
 
 
-def test_sessions_notice_registry_changes_that_fire_no_trigger(stack, db, schema, view):
+def test_sessions_notice_registry_changes_that_fire_no_trigger(stack, db, schema, table):
     own_row = f"FROM coldfront.tiered_views WHERE schema_name = '{schema}'"
     with db.cursor().copy(f"COPY (SELECT * {own_row}) TO STDOUT") as copy:
         row = b"".join(copy)
@@ -71,12 +71,3 @@ def test_a_new_session_moves_both_tiers_to_another_schema(stack, db, schema, arc
         other.execute(f"ALTER TABLE {schema}.t SET SCHEMA {schema}_new")
         tiers = other.execute(f"SELECT relid::text FROM pg_partition_tree('{schema}_new.t') WHERE level = 1")
         assert sorted(tiers) == [(f"{schema}_new._t",), (f"{schema}_new._t_cold",)]
-
-
-@pytest.mark.parametrize("has_older_members", [False, True])
-def test_a_widened_column_is_marked_only_for_older_members_of_a_mesh(db, schema, view, has_older_members):
-    with db.transaction(force_rollback=True):
-        db.execute(f"CREATE OR REPLACE FUNCTION coldfront._has_older_members() RETURNS boolean RETURN {has_older_members}")
-        db.execute("ALTER TABLE v ALTER id TYPE bigint")
-        options = db.execute("SELECT attfdwoptions FROM pg_attribute WHERE attrelid = %s::regclass AND attname = 'id'", [f'coldfront_cold."{schema}.v"'])
-        assert options.fetchone() == (["widened=true"] if has_older_members else None,)

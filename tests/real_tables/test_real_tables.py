@@ -323,9 +323,9 @@ def test_the_owner_cannot_make_alter_table_run_code_as_a_superuser(connect):
     db.execute(f"CREATE ROLE curious IN ROLE pg_read_all_data; GRANT ALL ON SCHEMA {schema} TO curious; ALTER TABLE t OWNER TO curious; SET ROLE curious")
     db.execute("CREATE FUNCTION who() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE '%', current_user; END $$")
     fails(db, f'CREATE TRIGGER who BEFORE TRUNCATE ON coldfront_delta."{schema}.t" EXECUTE FUNCTION who()', "42501")
-    # The settings of a dump keep the trigger on the foreign table.
-    db.execute(f"""SELECT set_config('search_path', '', false);
-        CREATE TRIGGER who BEFORE UPDATE ON coldfront_cold."{schema}.t" EXECUTE FUNCTION {schema}.who(); RESET ALL""")
+    # The settings of a dump do not allow a trigger on the foreign table either.
+    trigger = f'CREATE TRIGGER who BEFORE UPDATE ON coldfront_cold."{schema}.t" EXECUTE FUNCTION {schema}.who()'
+    fails(db, f"SELECT set_config('search_path', '', true); {trigger}", "0A000")
     db.execute("ALTER TABLE t ADD w integer DEFAULT 1")
     assert db.execute("SELECT DISTINCT w FROM t").fetchall() == [(1,)]
 
@@ -396,6 +396,7 @@ def test_dumps_restore_each_row_once(bare):
         ("parallel", [], ["--jobs=2"], references),
         ("complete", [], ["--jobs=2"], ""),
         ("with_foreign_data", ["--include-foreign-data=coldfront"], [], ""),
+        ("with_both", ["--include-foreign-data=coldfront"], [], "-c coldfront.dump_cold_rows=on"),
     ):
         client(bare, "pg_dump", "-Fc", "-f", file, *dump, "original", options=options)
         with database(bare, name) as copy:
@@ -472,7 +473,7 @@ def test_logical_replication_works_in_both_directions(logical):
 
 
 def test_keys_hold_with_a_rest_catalog(stack, db):
-    db.execute("SET coldfront.real_tables = on; CREATE TABLE t (id text PRIMARY KEY, v integer) USING iceberg WITH (partition_by = 'bucket(2, id)')")
+    db.execute("CREATE TABLE t (id text PRIMARY KEY, v integer) USING iceberg WITH (partition_by = 'bucket(2, id)')")
     db.execute("INSERT INTO t SELECT g, 0 FROM generate_series(1, 40) AS g")
     drain(db)
     with stack.connect() as old:

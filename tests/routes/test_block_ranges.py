@@ -24,8 +24,8 @@ from twin_tables import NEW, OLD, SETTINGS
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMNS = "id int NOT NULL, ts date NOT NULL, v text"
-TABLES = {name: Table("app", name.replace("-", "_"), kind) for name, kind in ({"heap": HEAP} | ALL_KINDS).items() if name != "view-lake"}
-WITH_BLOCKS = [name for name in TABLES if name not in ("heap", "view-wal")]
+TABLES = {name: Table("app", name.replace("-", "_"), kind) for name, kind in ({"heap": HEAP} | ALL_KINDS).items()}
+WITH_BLOCKS = [name for name in TABLES if name != "heap"]
 # The cold rows have no block, and the others fill several.
 ROWS = "INSERT INTO {} SELECT i, {}, repeat('v', 100) FROM generate_series({}, {}) AS i"
 IDS = [*range(1, 7), *range(8, 3401)]
@@ -114,9 +114,12 @@ def test_the_methods_of_peerdb_and_airbyte_copy_every_row(bare, db, kind):
     assert airbyte_read(db, str(TABLES[kind])) == IDS
 
 
-def test_a_table_that_appears_as_a_view_is_not_taken_for_empty(bare):
+def test_a_table_that_appears_as_a_view_is_not_taken_for_empty(bare, admin):
+    admin.execute("CREATE TABLE app.read_only USING iceberg AS SELECT 1 AS id")
+    admin.execute("SELECT coldfront.release_iceberg_table('app', 'read_only')")
+    admin.execute("SELECT coldfront.adopt_iceberg_table('app', 'read_only'); GRANT SELECT ON app.read_only TO reader")
     with exported_snapshot(bare) as (first, snapshot), pytest.raises(psycopg.errors.UndefinedColumn):
-        peerdb_read(bare, snapshot, peerdb_ranges(first, str(TABLES["view-wal"])))
+        peerdb_read(bare, snapshot, peerdb_ranges(first, "app.read_only"))
 
 
 @pytest.mark.parametrize("kind", ["wal", "rows", "partitions-wal"])

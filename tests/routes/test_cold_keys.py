@@ -12,7 +12,7 @@ import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
-from probe import Running, create, fails, waits_for
+from probe import Running, fails, waits_for
 from warehouse import sql_catalog
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -253,13 +253,6 @@ def test_a_deleted_row_need_not_satisfy_an_index_until_it_comes_back(tables):
     fails(db, "INSERT INTO t VALUES ('01')", "23505")
     db.execute("DROP INDEX number; CREATE INDEX ON t ((code::int))")
     fails(db, f"SELECT coldfront.rollback_table('t', {before})", "22P02")
-
-
-def test_the_base_table_of_a_view_validates_its_key(tables):
-    with tables.bare.connect(options=f"-c search_path={tables.schema}") as db:
-        create(db, tables.schema, "v", "id int, code text")
-        db.execute(f"INSERT INTO v VALUES (1, {NOISE.format(100)})")
-        fails(db, f'CREATE INDEX ON coldfront_base."{tables.schema}.v" (code)', "54000")
 
 
 GUARDED = [

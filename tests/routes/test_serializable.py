@@ -142,10 +142,8 @@ def test_an_absent_key_conflicts_with_its_insertion(sessions, key, absent, equal
 
 @pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("path", ["wal", "lake"])
-@pytest.mark.parametrize("is_real", [True, False], ids=["table", "view"])
-def test_large_statements_conflict_with_readers(sessions, path, is_real):
+def test_large_statements_conflict_with_readers(sessions, path):
     _, writer, other = sessions
-    other.execute(f"SET coldfront.real_tables = {is_real}")
     create(other, rows=300, columns="id int, v int")
     drain(other)
     other.execute(f"SELECT coldfront.set_write_path(current_schema::text, 't', '{path}')")

@@ -61,7 +61,8 @@ INSERT INTO coldfront.archive_watermark VALUES ('s', 't', 'ts', '{m1} 00:00:00+0
 SELECT coldfront._changes_are_unseen('"ice"."s"."t"');
 INSERT INTO coldfront_cold."s.t" TABLE s.t_old;
 DELETE FROM s.t_old WHERE id > 1;
-CREATE TRIGGER coldfront_parents AFTER INSERT OR UPDATE ON coldfront_cold."s.t" FOR EACH ROW EXECUTE FUNCTION coldfront._need_parents();
+SELECT coldfront._unguarded(NULL,
+    'CREATE TRIGGER coldfront_parents AFTER INSERT OR UPDATE ON coldfront_cold."s.t" FOR EACH ROW EXECUTE FUNCTION coldfront._need_parents()');
 CREATE TRIGGER coldfront_children_deleted AFTER DELETE ON s.users EXECUTE FUNCTION coldfront._parents_deleted();
 """
 STATE = ["TABLE {s}.t", "TABLE {s}.child", "TABLE {s}.log", "TABLE {s}.users"]
@@ -131,17 +132,20 @@ def twins(untiered):
 
 
 def use_features(twins: Twins) -> None:
-    assert twins.run(
-        "INSERT INTO {s}.t (id, ts) VALUES (2, '{m3}')",
-        "INSERT INTO {s}.t (id, ts) VALUES (32, '{m0}')",
-        "INSERT INTO {s}.t (ts, name) VALUES ('{m3}', 'ROW 2')",
-        "UPDATE {s}.t SET name = 'row 4' WHERE id = 5",
-        "UPDATE {s}.t SET ts = '{m3}', id = 2 WHERE id = 33",
-        "INSERT INTO {s}.t (ts, name) VALUES ('{m3}', 'bad')",
-        "INSERT INTO {s}.t (ts, usr) VALUES ('{m3}', 77)",
-        "INSERT INTO {s}.child VALUES (99, '{m3}')",
-        "DELETE FROM {s}.t WHERE id = 1",
-    ) == ["23505"] * 5 + ["23514"] + ["23503"] * 3
+    assert (
+        twins.run(
+            "INSERT INTO {s}.t (id, ts) VALUES (2, '{m3}')",
+            "INSERT INTO {s}.t (id, ts) VALUES (32, '{m0}')",
+            "INSERT INTO {s}.t (ts, name) VALUES ('{m3}', 'ROW 2')",
+            "UPDATE {s}.t SET name = 'row 4' WHERE id = 5",
+            "UPDATE {s}.t SET ts = '{m3}', id = 2 WHERE id = 33",
+            "INSERT INTO {s}.t (ts, name) VALUES ('{m3}', 'bad')",
+            "INSERT INTO {s}.t (ts, usr) VALUES ('{m3}', 77)",
+            "INSERT INTO {s}.child VALUES (99, '{m3}')",
+            "DELETE FROM {s}.t WHERE id = 1",
+        )
+        == ["23505"] * 5 + ["23514"] + ["23503"] * 3
+    )
     assert not twins.run(
         "INSERT INTO {s}.t (id, ts, name) VALUES (2, '{m3}', 'a'), (32, '{m0}', 'b'), (50, '{m3}', 'c')"
         " ON CONFLICT (id, ts) DO UPDATE SET name = excluded.name RETURNING *",

@@ -13,7 +13,7 @@ def test_triggers_see_the_rows_of_copy(db, schema):
     db.execute("CREATE TABLE seen (timing text, n bigint)")
     db.execute("CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO seen SELECT TG_WHEN, count(*) FROM t; RETURN NEW; END'")
     for timing in ("BEFORE", "AFTER"):
-        db.execute(f'CREATE TRIGGER note_{timing} {timing} INSERT ON coldfront_cold."{schema}.t" FOR EACH ROW EXECUTE FUNCTION note()')
+        db.execute(f"CREATE TRIGGER note_{timing} {timing} INSERT ON t FOR EACH ROW EXECUTE FUNCTION note()")
     with db.cursor().copy("COPY t FROM STDIN") as copy:
         copy.write("1\n2\n")
     assert db.execute("SELECT * FROM seen ORDER BY n").fetchall() == [("BEFORE", 0), ("BEFORE", 1), ("AFTER", 2), ("AFTER", 2)]

@@ -20,17 +20,16 @@ def bare():
         yield made
 
 
-@pytest.fixture(params=["heap", "drained", "undrained", "drained view", "undrained view"])
+@pytest.fixture(params=["heap", "drained", "undrained"])
 def sessions(request, bare):
     """Three sessions whose search path has a table t."""
     schema = f"s{next(NUMBERS)}"
     with bare.connect() as a, bare.connect() as b, bare.connect() as c:
         for db in (a, b, c):
             db.execute(f"CREATE SCHEMA IF NOT EXISTS {schema}; SET search_path = {schema}; SET lock_timeout = '60s'")
-        a.execute(f"SET coldfront.real_tables = {'view' not in request.param}")
         a.execute(f"CREATE TABLE t (id int, v int) USING {'heap' if request.param == 'heap' else 'iceberg'}")
         a.execute("INSERT INTO t SELECT i, 0 FROM generate_series(1, 200) AS i")
-        if request.param.startswith("drained"):
+        if request.param == "drained":
             a.execute("SELECT coldfront.drain('t')")
         yield a, b, c
 
@@ -113,7 +112,7 @@ def test_rows_stay_in_place_for_what_survives_a_rollback_to_a_savepoint(sessions
         a.execute("COMMIT")
 
 
-@pytest.mark.parametrize("sessions", ["undrained", "undrained view"], indirect=True)
+@pytest.mark.parametrize("sessions", ["undrained"], indirect=True)
 def test_a_drain_inside_a_statement_does_not_make_it_skip_rows(sessions):
     a, _, _ = sessions
     fails(a, "UPDATE t SET v = 1 + CASE id WHEN 100 THEN coldfront.drain('t') ELSE 0 END", "55006")
