@@ -707,7 +707,7 @@ def test_dropping_the_cold_tier_gives_the_name_back(db, schema, archiver):
     register(archiver, name)
     archiver.run(name)
     role = f"{schema}_late"
-    db.execute(f"CREATE ROLE {role}; GRANT SELECT ON {name} TO {role}; COMMENT ON VIEW {name} IS 'later'")
+    db.execute(f"CREATE ROLE {role}; GRANT SELECT ON {name} TO {role}; COMMENT ON TABLE {name} IS 'later'")
     db.execute("SELECT coldfront.drop_iceberg_table(%s, 't', true)", [schema])
     assert db.execute("SELECT relkind FROM pg_class WHERE oid = %s::regclass", [name]).fetchone() == ("p",)
     assert db.execute(f"SELECT n FROM {schema}.counts").fetchone() == (20,)
@@ -1002,7 +1002,7 @@ def test_a_lifecycle_that_ends_stops_its_pass(db, schema, archiver, how):
     at = cutoff(db, schema, "t")
     archiver.call("set", "--table", name, "--hot-period", "1 month")
     # This keeps the pass from the view, and nobody from the partitions.
-    with about_to_cut_over(db, archiver, name, "COMMENT ON VIEW {} IS 'busy'") as (other, going):
+    with about_to_cut_over(db, archiver, name, "COMMENT ON TABLE {} IS 'busy'") as (other, going):
         archiver.call(how[0], "--table", name, *how[1:])
         other.commit()
         said = going.communicate(timeout=120)[1]

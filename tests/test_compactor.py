@@ -450,9 +450,9 @@ def test_a_column_to_sort_by_that_came_later(db, env, table, compactor):
             db.execute(configure, [table, wrong])
     db.execute(configure, [table, ["id"]])
     # The lake keeps the name.
-    db.execute(f"ALTER VIEW cp.{table} RENAME COLUMN id TO renamed")
+    db.execute(f"ALTER TABLE cp.{table} RENAME COLUMN id TO renamed")
     compactor.compact(f"cp.{table}", "--min-input-files", "1")
-    db.execute(f"ALTER VIEW cp.{table} RENAME COLUMN renamed TO id")
+    db.execute(f"ALTER TABLE cp.{table} RENAME COLUMN renamed TO id")
 
 
 @pytest.mark.slow

@@ -86,7 +86,7 @@ def crud(db: psycopg.Connection, schema: str, table: str, column: str) -> None:
             run(db, "DROP VIEW {t}", **names)
         except psycopg.Error as refused:
             error = refused
-        assert error is not None and error.sqlstate == "0A000"
+        assert error is not None and error.sqlstate == "42809"
     finally:
         db.rollback()
         db.execute("SELECT coldfront.drop_iceberg_table(%s, %s, true)", [schema, table])

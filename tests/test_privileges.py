@@ -84,7 +84,7 @@ def test_an_autocommitted_write_of_an_application(app, superuser):
 
 @pytest.mark.parametrize("statement", [
     "SELECT * FROM p.t", "SELECT count(*) FROM p.t", "INSERT INTO p.t VALUES (3, '')", "UPDATE p.t SET v = ''", "DELETE FROM p.t",
-    "COPY p.t TO STDOUT", "COPY p.t FROM STDIN", "EXPLAIN ANALYZE SELECT * FROM p.t", "TRUNCATE p.t", "DROP VIEW p.t", "ALTER VIEW p.t RENAME TO u",
+    "COPY p.t TO STDOUT", "COPY p.t FROM STDIN", "EXPLAIN ANALYZE SELECT * FROM p.t", "TRUNCATE p.t", "DROP TABLE p.t", "ALTER TABLE p.t RENAME TO u",
 ])  # fmt: skip
 def test_no_grants_no_access(nobody, pg, statement):
     with pg.connect() as db:
@@ -137,7 +137,7 @@ def test_an_application_reaches_nothing_behind_the_relation(app, superuser):
         "SELECT coldfront.create_iceberg_table('p', 'x', '[]')", """SELECT coldfront._claim_iceberg_external('"ice"."p"."t"')""",
         "SET coldfront.warehouse = 'x'", "SHOW coldfront.lakekeeper_endpoint", "SET coldfront.lakekeeper_endpoint = 'http://127.0.0.1:1'",
         "CREATE FOREIGN TABLE pg_temp.f (id bigint) SERVER coldfront OPTIONS (namespace 'p', table_name 't')",
-        "DROP VIEW p.t", "ALTER VIEW p.t RENAME TO u", "CREATE TRIGGER x INSTEAD OF INSERT ON p.t FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger()",
+        "DROP TABLE p.t", "ALTER TABLE p.t RENAME TO u", "CREATE TRIGGER x BEFORE INSERT ON p.t FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger()",
     ):  # fmt: skip
         fails(app, statement, DENIED)
 
@@ -235,9 +235,6 @@ def test_an_ordinary_owner(owner, superuser):
         app.execute("INSERT INTO p_own.mine VALUES (2, 'two')")
         fails(app, "UPDATE p_own.mine SET v = ''", DENIED)
         assert app.execute("DELETE FROM p_own.mine WHERE id = 2").rowcount == 1
-    for statement in ("DROP VIEW p_own.mine", "DROP OWNED BY p_owner CASCADE"):
-        for db in (owner, superuser):
-            assert "coldfront.drop_iceberg_table" in fails(db, statement, REFUSED).diag.message_hint
     assert rows(owner, "p_own.mine") == [(1, "one")]
     owner.execute("SET client_min_messages = warning")
     owner.execute("SELECT coldfront.drop_iceberg_table('p_own', 'mine', true)")
@@ -311,8 +308,6 @@ def test_what_a_table_runs_keeps_the_rights_of_its_owner(superuser, reader):
     reader.execute("CREATE DOMAIN p_trap.checked AS text CHECK (p_trap.who(VALUE)); CREATE TYPE p_trap.pair AS (a p_trap.checked)")
     reader.execute("""CREATE TABLE p_trap.t (v p_trap.checked CHECK (p_trap.who(v)), g boolean GENERATED ALWAYS AS (p_trap.who(v)) STORED) USING iceberg;
         INSERT INTO p_trap.t VALUES (''); ALTER TABLE p_trap.t ADD w p_trap.checked DEFAULT 'x'; DROP TABLE p_trap.t""")
-    # A view's definition is copied with more privileges.
-    reader.execute("SET coldfront.real_tables = off")
     for columns in [
         "v text CHECK (p_trap.who(v))",
         "v text, g boolean GENERATED ALWAYS AS (p_trap.who(v)) STORED",
@@ -324,7 +319,7 @@ def test_what_a_table_runs_keeps_the_rights_of_its_owner(superuser, reader):
     reader.execute("INSERT INTO p_trap.t DEFAULT VALUES")
     reader.execute("CREATE TABLE p_trap.u USING iceberg AS SELECT v, p_trap.who(v) FROM p_trap.t")
     assert reader.execute("TABLE p_trap.u").fetchall() == [("true", True)]
-    reader.execute("SET client_min_messages = warning; DROP TABLE p_trap.t, p_trap.u; RESET coldfront.real_tables")
+    reader.execute("SET client_min_messages = warning; DROP TABLE p_trap.t, p_trap.u")
     superuser.execute("DROP SCHEMA p_trap CASCADE")
 
 
@@ -372,7 +367,6 @@ def registered(superuser):
 
 
 @pytest.mark.parametrize("statement", [
-    "DROP VIEW p.t", "DROP VIEW p.t CASCADE", "DROP VIEW IF EXISTS p.t, p.nosuch", "DROP SCHEMA p CASCADE",
     'DROP FOREIGN TABLE coldfront_cold."p.t" CASCADE', "DROP SERVER coldfront CASCADE", "DROP SCHEMA coldfront_cold CASCADE",
     "DROP EXTENSION coldfront CASCADE", "DROP FOREIGN DATA WRAPPER coldfront CASCADE",
 ])  # fmt: skip
@@ -386,8 +380,21 @@ def test_drops_are_refused(superuser, registered, statement):
         assert "extension coldfront requires it" in str(error), describe(error)
 
 
-def test_truncate_of_the_foreign_table_is_refused(superuser, registered):
-    error = fails(superuser, 'TRUNCATE coldfront_cold."p.t"', REFUSED)
+@pytest.mark.parametrize("statement", [
+    "DROP VIEW p.t", "DROP VIEW p.t CASCADE", "DROP VIEW IF EXISTS p.t, p.nosuch", "ALTER VIEW p.t RENAME TO u", "COMMENT ON VIEW p.t IS ''",
+    "CREATE OR REPLACE VIEW p.t AS SELECT 1::bigint AS id, 'x'::text AS v",
+])  # fmt: skip
+def test_a_table_is_no_view(superuser, registered, statement):
+    superuser.execute("BEGIN")
+    fails(superuser, statement, "42809")
+
+
+@pytest.mark.parametrize("statement", [
+    "TRUNCATE {}", "INSERT INTO {} VALUES (3, '')", "DELETE FROM {} WHERE id = 1", "ALTER TABLE {} ADD CHECK (id > 0)", "ALTER TABLE {} ALTER v SET DEFAULT ''",
+    "CREATE TRIGGER x BEFORE UPDATE ON {} FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+])  # fmt: skip
+def test_changes_through_the_foreign_table_are_refused(superuser, registered, statement):
+    error = fails(superuser, statement.format('coldfront_cold."p.t"'), REFUSED)
     assert "p.t" in error.diag.message_primary and "table itself" in error.diag.message_hint, describe(error)
 
 
@@ -395,7 +402,6 @@ def test_truncate_of_the_foreign_table_is_refused(superuser, registered):
     'ALTER FOREIGN TABLE coldfront_cold."p.t" ADD COLUMN w int', 'ALTER FOREIGN TABLE coldfront_cold."p.t" DROP COLUMN v CASCADE',
     'ALTER FOREIGN TABLE coldfront_cold."p.t" ALTER COLUMN id TYPE int', 'ALTER FOREIGN TABLE coldfront_cold."p.t" RENAME COLUMN v TO w',
     'ALTER FOREIGN TABLE coldfront_cold."p.t" RENAME TO u', 'ALTER FOREIGN TABLE coldfront_cold."p.t" SET SCHEMA p',
-    "CREATE OR REPLACE VIEW p.t AS SELECT 1::bigint AS id, 'x'::text AS v",
     "ALTER FOREIGN TABLE coldfront_cold.\"p.t\" OPTIONS (SET table_name 'other')",
 ])  # fmt: skip
 def test_changes_that_the_lake_would_not_follow_are_refused(superuser, registered, statement):
@@ -404,11 +410,23 @@ def test_changes_that_the_lake_would_not_follow_are_refused(superuser, registere
     assert error.diag.message_hint, describe(error)
 
 
-def test_a_schema_goes_once_its_relations_have_gone(superuser):
+def test_a_schema_goes_once_its_read_only_relations_have_gone(superuser):
     superuser.execute("SET client_min_messages = warning")
     superuser.execute("CREATE SCHEMA p_gone")
-    create(superuser, "p_gone", "t", "id bigint")
-    fails(superuser, "DROP SCHEMA p_gone CASCADE", REFUSED)
+    create(superuser, "p_gone", "t", "id bigint, v text")
+    superuser.execute("INSERT INTO p_gone.t VALUES (1, 'one')")
+    superuser.execute("SELECT coldfront.release_iceberg_table('p_gone', 't')")
+    superuser.execute("SELECT coldfront.adopt_iceberg_table('p_gone', 't')")
+    superuser.execute("ALTER VIEW p_gone.t OWNER TO p_owner")
+    for statement in (
+        "DROP VIEW p_gone.t", "DROP VIEW p_gone.t CASCADE", "DROP VIEW IF EXISTS p_gone.t, p.nosuch", "DROP SCHEMA p_gone CASCADE",
+        "DROP OWNED BY p_owner CASCADE", "CREATE OR REPLACE VIEW p_gone.t AS SELECT 1::bigint AS id, 'x'::text AS v",
+    ):  # fmt: skip
+        error = fails(superuser, statement, REFUSED)
+        assert "p_gone.t" in error.diag.message_primary and error.diag.message_hint, describe(error)
+    assert rows(superuser, "p_gone.t") == [(1, "one")]
+    superuser.execute("SELECT coldfront.release_iceberg_table('p_gone', 't')")
+    superuser.execute("SELECT coldfront.adopt_iceberg_table('p_gone', 't', p_writable => true)")
     superuser.execute("SELECT coldfront.drop_iceberg_table('p_gone', 't', true)")
     superuser.execute("DROP SCHEMA p_gone")
 
@@ -418,9 +436,9 @@ def test_a_schema_goes_once_its_relations_have_gone(superuser):
 
 @pytest.mark.slow(keep=2)
 @pytest.mark.parametrize(("statement", "now"), [
-    ("ALTER VIEW p.moves RENAME TO moved", ("p", "moved")), ("ALTER TABLE p.moves RENAME TO moved", ("p", "moved")),
-    ("ALTER VIEW p.moves SET SCHEMA p_new", ("p_new", "moves")), ("ALTER TABLE p.moves SET SCHEMA p_new", ("p_new", "moves")),
-    ('ALTER VIEW p.moves RENAME TO "Odd na.me"', ("p", "Odd na.me")), ("DO $$ BEGIN ALTER VIEW p.moves RENAME TO moved; END $$", ("p", "moved")),
+    ("ALTER TABLE p.moves RENAME TO moved", ("p", "moved")),
+    ("ALTER TABLE p.moves SET SCHEMA p_new", ("p_new", "moves")),
+    ('ALTER TABLE p.moves RENAME TO "Odd na.me"', ("p", "Odd na.me")), ("DO $$ BEGIN ALTER TABLE p.moves RENAME TO moved; END $$", ("p", "moved")),
 ])  # fmt: skip
 def test_the_registry_follows(superuser, statement, now):
     superuser.execute("CREATE SCHEMA IF NOT EXISTS p_new; SET client_min_messages = warning")
@@ -435,8 +453,6 @@ def test_the_registry_follows(superuser, statement, now):
     with superuser.cursor() as cursor, cursor.copy(f"COPY {relation} FROM STDIN") as copy:
         copy.write("3\tthree\n")
     assert rows(superuser, relation) == [(1, "one"), (2, "two"), (3, "three")]
-    error = fails(superuser, f"DROP VIEW {relation}", REFUSED)
-    assert now[1] in error.diag.message_hint
     superuser.execute("SELECT coldfront.drop_iceberg_table(%s, %s, true)", now)
     assert registered_names(superuser) == []
 
@@ -468,7 +484,6 @@ def test_a_renamed_schema(superuser):
         superuser.execute(f"INSERT INTO {schema}.t VALUES (1, 'one')")
         with superuser.cursor() as cursor, cursor.copy(f"COPY {schema}.t FROM STDIN") as copy:
             copy.write("2\ttwo\n")
-        fails(superuser, f"DROP VIEW {schema}.t", REFUSED)
     finally:
         superuser.execute(f"UPDATE coldfront.tiered_views SET schema_name = '{schema}' WHERE schema_name IN ('p_before', 'p_after')")
         superuser.execute(f"SELECT coldfront.drop_iceberg_table('{schema}', 't', true)")
@@ -480,7 +495,7 @@ def test_a_new_owner(superuser, owner):
     superuser.execute("SET client_min_messages = warning")
     create(superuser, "p", "given", "id bigint, v text")
     superuser.execute("INSERT INTO p.given VALUES (1, 'one'); GRANT USAGE ON SCHEMA p TO p_owner; GRANT SELECT ON p.given TO p_app")
-    superuser.execute("ALTER VIEW p.given OWNER TO p_owner")
+    superuser.execute("ALTER TABLE p.given OWNER TO p_owner")
     assert rows(owner, "p.given") == [(1, "one")]
     assert owner.execute("UPDATE p.given SET v = 'mine' RETURNING v").fetchall() == [("mine",)]
     superuser.execute("SELECT coldfront.drop_iceberg_table('p', 'given', true)")
@@ -505,7 +520,8 @@ def test_a_dump_restored_into_another_database(pg, superuser, tmp_path):
     whole = postgres.tool("pg_dump", *where, f"dbname={postgres.dbname} options=-ccoldfront.dump_cold_rows=off").stdout
     for text in (dump, whole):
         assert pg.weed.secret_key not in text and pg.weed.access_key not in text
-        assert "CREATE VIEW p.t" in text and 'CREATE FOREIGN TABLE coldfront_cold."p.t"' in text
+        assert "CREATE TABLE p.t " in text
+    assert 'CREATE FOREIGN TABLE coldfront_cold."p.t"' in whole
     superuser.execute("DROP DATABASE IF EXISTS p_restored")
     superuser.execute("CREATE DATABASE p_restored")
     try:
@@ -527,7 +543,7 @@ def test_a_dump_restored_into_another_database(pg, superuser, tmp_path):
             db.execute("SELECT coldfront.make_independent('p', 't')")
             db.execute("INSERT INTO p.t VALUES (3, 'from the copy')")
             assert db.execute("DELETE FROM p.t WHERE id = 3").rowcount == 1
-            fails(db, "DROP VIEW p.t", REFUSED)
+            fails(db, 'DROP FOREIGN TABLE coldfront_cold."p.t"', REFUSED)
             with pg.connect(dbname="p_restored", user="p_app") as app:
                 assert rows(app) == BEFORE
     finally:

@@ -151,15 +151,12 @@ def test_privileges_and_row_security_apply_at_once(db, schema, sees):
         assert sees("t", role) == is_visible, statement
 
 
-def test_a_view_needs_the_privileges_that_postgresql_checks(db, schema, sees):
+def test_a_privilege_on_the_foreign_table_does_not_replace_that_on_the_table(db, schema, sees):
     db.execute("""SELECT coldfront.create_iceberg_table(%s, 't', '[{"name": "id", "type": "int"}]')""", [schema])
-    base = f'coldfront_base."{schema}.t"'
-    db.execute(f"GRANT SELECT ON {base} TO stranger")
+    db.execute(f'GRANT SELECT ON coldfront_cold."{schema}.t" TO stranger')
     assert sees("t") and not sees("t", "stranger")
-    db.execute(f"ALTER VIEW t SET (security_invoker); REVOKE ALL ON {base} FROM analyst")
+    db.execute("REVOKE ALL ON t FROM analyst")
     assert not sees("t")
-    db.execute(f"GRANT SELECT ON {base} TO analyst")
-    assert sees("t")
 
 
 @pytest.mark.slow

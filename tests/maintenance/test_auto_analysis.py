@@ -65,9 +65,9 @@ def worker(bare, db):
 
 @pytest.mark.slow
 def test_the_worker_analyzes_tables_and_views_for_standbys_too(bare, db):
-    tables = {"loaded": True, "viewed": False, "adopted": False}
-    for table, is_real in tables.items():
-        db.execute(f"SET coldfront.real_tables = {is_real}; CREATE TABLE {table} (id int, kind text) USING iceberg")
+    tables = ["loaded", "adopted"]
+    for table in tables:
+        db.execute(f"CREATE TABLE {table} (id int, kind text) USING iceberg")
         load(db, table, 1, 2000)
     db.execute("SELECT coldfront.release_iceberg_table('public', 'adopted')")
     db.execute("SELECT coldfront.adopt_iceberg_table('public', 'adopted')")

@@ -66,8 +66,7 @@ class Case:
         self.both("INSERT INTO {t} VALUES (1, '{marker}'); INSERT INTO {t} VALUES (2, '{marker}', '2100-01-01')")
         self.both("INSERT INTO {t} SELECT i, md5(i::text), date '2020-06-01' + i % 2 * 30000 FROM generate_series(3, 60) AS i")
         make_cold(self.admin, self.archiver, [self.table])
-        if not self.table.kind.is_view:
-            self.db.execute("CREATE INDEX by_v ON t (v)")
+        self.db.execute("CREATE INDEX by_v ON t (v)")
         self.db.execute("ANALYZE t")
         self.admin.execute(f"REVOKE coldfront_admin FROM {self.schema}")
         return self
@@ -123,7 +122,7 @@ def test_nothing_is_left_of_deleted_rows(case, kind):
     case.create(kind)
     case.db.execute("SELECT * FROM t")
     case.delete()
-    expected = EVERYWHERE | ({"index"} if not KINDS[kind].is_view else set()) | ({"cache"} if not isinstance(case.site, Bare) else set())
+    expected = EVERYWHERE | {"index"} | ({"cache"} if not isinstance(case.site, Bare) else set())
     assert case.traces.places() == expected
     case.erase()
     recovery = "can still restore" if isinstance(case.site, Bare) else "cannot read the cold rows"

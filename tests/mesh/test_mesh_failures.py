@@ -217,6 +217,7 @@ def test_rebuilt_server_rejoins_the_mesh(mesh, table, tmp_path):
     for server in SERVERS:
         wait_until("the table to be writable", lambda server=server: run(mesh, server, "INSERT INTO events (id, ts) VALUES (0, now()) RETURNING 1"))
     assert run(mesh, 1, "SELECT count(*) FROM events") == [(13,)]
+    assert [run(mesh, server, "SELECT relkind FROM pg_class WHERE oid = 'events'::regclass") for server in SERVERS] == [[("r",)]] * len(SERVERS)
     run(mesh, 2, "DROP TABLE events")
     assert_locks_work(mesh, table)
 

@@ -94,7 +94,7 @@ def test_a_definition_waits_for_its_owner(servers, column):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["table", "view", "tiered"])
+@pytest.mark.parametrize("kind", ["table", "tiered"])
 def test_the_whole_life_of_a_table_in_a_mesh(mesh, servers, kind, tmp_path):
     """tests/privileges/test_gate.py has the steps that a mesh does not replicate."""
     first, second = servers
@@ -118,12 +118,11 @@ def test_the_whole_life_of_a_table_in_a_mesh(mesh, servers, kind, tmp_path):
         first.execute("CALL coldfront.tier_table('t', hot_period => '30 days')")
         Archiver(mesh.stack, tmp_path).run(f"{schema}.t")
     else:
-        step(f"SET coldfront.real_tables = {kind == 'table'}; CREATE TABLE t ({columns}) USING iceberg; INSERT INTO t VALUES (1, '2020-06-01')")
+        step(f"CREATE TABLE t ({columns}) USING iceberg; INSERT INTO t VALUES (1, '2020-06-01')")
         first.execute("SELECT coldfront.set_write_path('t', 'lake')")
         assert trouble(*servers) is None
     step(f"ALTER TABLE t ADD more watched[] DEFAULT '{{1}}', ADD CHECK (g > {canaries.FOLDED})")
-    if kind != "view":
-        step(f"CREATE INDEX ON t ((id + {canaries.FOLDED})) WHERE id > canary(); CREATE POLICY p ON t USING ('{{1}}'::watched[] IS NOT NULL)")
+    step(f"CREATE INDEX ON t ((id + {canaries.FOLDED})) WHERE id > canary(); CREATE POLICY p ON t USING ('{{1}}'::watched[] IS NOT NULL)")
     step("ALTER TABLE t RENAME more TO less; ALTER TABLE t ALTER less SET DEFAULT '{2}'; GRANT SELECT ON t TO other")
     second.execute("SET ROLE app")
     wait_until("the row", lambda: second.execute("SELECT id, g FROM t").fetchall() == [(1, 2)])

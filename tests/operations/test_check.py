@@ -169,8 +169,12 @@ def no_partitions(setup: Setup) -> None:
     setup.run("DO $$ DECLARE p regclass; BEGIN FOR p IN SELECT leaf FROM coldfront._leaves('c._events') LOOP EXECUTE 'DROP TABLE ' || p; END LOOP; END $$")
 
 
-def of_nothing(view: str) -> Break:
-    return sql(f"SELECT coldfront._unguarded(NULL, 'CREATE OR REPLACE VIEW {view} AS ' || coldfront._placeholder_query('{view}'))")
+def of_nothing(setup: Setup) -> None:
+    setup.run(
+        "SELECT coldfront.raw_query('CREATE TABLE ice.c.read_only (id BIGINT)')",
+        "SELECT coldfront.adopt_iceberg_table('c', 'read_only')",
+        "SELECT coldfront._unguarded(NULL, 'CREATE OR REPLACE VIEW c.read_only AS ' || coldfront._placeholder_query('c.read_only'))",
+    )
 
 
 BROKEN: dict[str, tuple[Break, str]] = {
@@ -210,7 +214,7 @@ BROKEN: dict[str, tuple[Break, str]] = {
         lambda s: s.run(f"{SECRET}('{s.stack.weed.access_key}', '{s.stack.weed.secret_key}', '{s.stack.weed.catalog_uri}')"), "is not an object store"),
     # tables
     "a table that the lake has lost": (sql("""SELECT duckdb.raw_query('DROP TABLE ice.c.lost')"""), "is missing from the catalog"),
-    "a view that reads nothing": (of_nothing("c.all_cold"), "the view c.all_cold does not read its table in the lake"),
+    "a view that reads nothing": (of_nothing, "the view c.read_only does not read its table in the lake"),
     "a copy of a database": (sql("UPDATE coldfront.lake_token SET tokens = '{other}'"), "belongs to another database"),
     "a failing archiver": (sql("SELECT coldfront._note_pass('c', 'events', 'the disk was full')"), "the disk was full"),
     "a failing compactor": (

@@ -39,8 +39,6 @@ TABLES = {
     "partitions": f"CREATE TABLE t ({COLUMNS}) PARTITION BY RANGE (ts); {PARTITIONS}",
     "an expression as the key": f"""CREATE TABLE t ({COLUMNS.replace("PRIMARY KEY (id, ts),", "")}) PARTITION BY LIST ((id % (1 + canary())));
                                     CREATE TABLE t_0 PARTITION OF t FOR VALUES IN (0); CREATE TABLE t_1 PARTITION OF t DEFAULT""",
-    "view": f"""SET coldfront.real_tables = off;
-                CREATE TABLE t ({COLUMNS.replace("PRIMARY KEY (id, ts),", "")}, CHECK ({canaries.FOLDED} > 0)) USING iceberg""",
     "iceberg": f"CREATE TABLE t ({COLUMNS}) USING iceberg",
     "iceberg below an expression": f"""CREATE TABLE parent ({COLUMNS.replace("PRIMARY KEY (id, ts),", "")}) PARTITION BY RANGE ((id + {canaries.FOLDED}));
                                        CREATE TABLE t PARTITION OF parent FOR VALUES FROM (0) TO (99) USING iceberg""",
@@ -84,7 +82,7 @@ class Site:
             return describe(fails(db, statement, state))
 
     def create(self, kind: str) -> None:
-        self.run(TABLES[kind], ROWS, *[WATCH] * (kind != "view"))
+        self.run(TABLES[kind], ROWS, WATCH)
 
     def archive(self) -> None:
         self.archiver.run(f"{self.schema}.t")
@@ -127,7 +125,7 @@ def test_a_dry_run_on_a_temporary_table_gains_nothing(site: Site) -> None:
 @pytest.mark.slow(keep=["partitions"])
 @pytest.mark.parametrize("kind", TABLES)
 def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> None:
-    is_tiered, count = not kind.startswith(("iceberg", "view")), "SELECT count(*) FROM t"
+    is_tiered, count = not kind.startswith("iceberg"), "SELECT count(*) FROM t"
     site.run(f"ALTER SYSTEM SET coldfront.first_pass_min_size = {0 if kind == 'first pass' else -1}", "SELECT pg_reload_conf()", user=None)
     site.create(kind)
     site.run(f"SET search_path = public; {canaries.CASTS}", user="other")
@@ -142,11 +140,10 @@ def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> Non
     site.run("UPDATE t SET w = 5 WHERE id = 2", *["SELECT coldfront.drain('t')"] * kind.startswith(("rows", "first pass", "iceberg")))
     site.run(f"ALTER TABLE {root} ADD extra watched DEFAULT 1", f"ALTER TABLE {root} RENAME extra TO more", f"ALTER TABLE {root} DROP more")
     site.run("ALTER DOMAIN watched ADD CHECK (VALUE >= canary())", "ANALYZE t")
-    if kind != "view":
-        site.run("CREATE INDEX ON t ((w + canary()))", "ALTER TABLE t NO FORCE ROW LEVEL SECURITY")
+    site.run("CREATE INDEX ON t ((w + canary()))", "ALTER TABLE t NO FORCE ROW LEVEL SECURITY")
     if not is_tiered:
         rollback = "SELECT coldfront.rollback_table('t', snapshot_id) FROM coldfront.snapshots('t') WHERE is_current"
-        site.run(*["ALTER TABLE t DISABLE ROW LEVEL SECURITY"] * (kind != "view"), rollback)
+        site.run("ALTER TABLE t DISABLE ROW LEVEL SECURITY", rollback)
     for rollup, user in ("mine", "app"), ("theirs", None):
         site.run(f"CALL coldfront.create_rollup('{rollup}', $$SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS n FROM {root} GROUP BY 1$$)", user=user)
         site.run(f"CALL coldfront.refresh_rollup('{rollup}')", user=user)
@@ -163,20 +160,16 @@ def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> Non
     site.program("pg_dump", "-Fc", f"--schema={site.schema}", f"--file={tmp_path}/dump")
     site.run("DROP TABLE t", f"DROP SCHEMA {site.schema} CASCADE")
     site.program("pg_restore", f"{tmp_path}/dump")
-    if kind == "view":
-        site.run("ALTER TABLE t SET ACCESS METHOD iceberg")
     site.run("CALL coldfront.untier_table('t')" if is_tiered else "ALTER TABLE t SET ACCESS METHOD heap")
     assert site.run(count) == left
     site.assert_quiet()
 
 
-@pytest.mark.parametrize("kind", ["iceberg", "view"])
-def test_a_definition_is_copied_and_restored_as_its_owner(site: Site, kind: str) -> None:
-    site.create(kind)
+def test_a_definition_is_copied_and_restored_as_its_owner(site: Site) -> None:
+    site.create("iceberg")
     site.run(f"ALTER TABLE t ADD ws watched[] DEFAULT '{{1}}', ADD g int GENERATED ALWAYS AS (id + {canaries.FOLDED}) STORED")
     site.run("CREATE TABLE copied (LIKE t INCLUDING ALL) USING heap", "DROP TABLE t")
     site.run(f"SELECT coldfront.undrop_table('{site.schema}', 't')", user=None)
-    site.run("ALTER TABLE t SET ACCESS METHOD iceberg")
     assert site.run("SELECT count(*) FROM t WHERE g = id + 1") == 40
     site.assert_quiet()
 
@@ -209,16 +202,14 @@ STRANGER = {
 
 
 @pytest.mark.parametrize("owner", ["app", None])
-@pytest.mark.parametrize("is_view", [False, True])
-def test_another_role_s_session_never_becomes_the_owner(site: Site, owner: str | None, is_view: bool) -> None:
+def test_another_role_s_session_never_becomes_the_owner(site: Site, owner: str | None) -> None:
     """PL/pgSQL keeps the types with which a session has first compiled a function."""
     site.run("CREATE DOMAIN theirs AS int; CREATE TYPE label AS ENUM ('a')", user="other")
     site.run(
         f"""CREATE FUNCTION limited(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$DECLARE v text := 'x'; BEGIN RETURN i; END$$;
-            SET coldfront.real_tables = {not is_view};
             CREATE TABLE t (id int CHECK (id < limited(99999)), ts timestamptz, d theirs DEFAULT 1, l label DEFAULT 'a') USING iceberg;
             GRANT ALL ON t TO other; {ROWS}""",
-        *["CREATE UNIQUE INDEX ON t ((id + limited(1))) WHERE id > limited(0)"] * (not is_view),
+        "CREATE UNIQUE INDEX ON t ((id + limited(1))) WHERE id > limited(0)",
         "SELECT coldfront.drain('t')",
         user=owner,
     )

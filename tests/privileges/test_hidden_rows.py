@@ -63,10 +63,8 @@ def own_tables(form: str) -> list[str]:
 
 def define(db: psycopg.Connection, form: str) -> None:
     """Creates table t, of which clerk may read only two columns. A table that is to be tiered is still a heap table."""
-    if form in ("view", "lake"):
+    if form == "lake":
         create(db, schema_of(db), "t", COLUMNS)
-        if form == "lake":
-            db.execute("ALTER TABLE t SET ACCESS METHOD iceberg")
     else:
         db.execute(f"CREATE TABLE t ({COLUMNS}) " + {"wal": "USING iceberg", "rows": "", "partitions": "PARTITION BY RANGE (ts)"}[form])
     if form == "partitions":
@@ -139,7 +137,7 @@ def grant_everything(db: psycopg.Connection, role: str) -> None:
 
 
 @pytest.mark.slow(keep=3)
-@pytest.mark.parametrize("form", [*TABLES, "view"])
+@pytest.mark.parametrize("form", TABLES)
 def test_column_privileges_cover_all_parts(bare, db, form):
     define(db, form)
     move_to_lake(bare, db, form)
@@ -154,15 +152,13 @@ def test_column_privileges_cover_all_parts(bare, db, form):
     queries = ["SELECT secret FROM t", "SELECT t FROM t", "EXPLAIN SELECT id FROM t WHERE secret <<< ''", "SELECT coldfront.table_size('t')"]
     queries += ["SELECT secret FROM coldfront.as_of(NULL::t, now())"] * (form not in TIERED)
     for query in queries:
-        assert fails(db, query, DENIED).diag.message_primary == f"permission denied for {'view' if form == 'view' else 'table'} t", query
+        assert fails(db, query, DENIED).diag.message_primary == "permission denied for table t", query
     assert told == []
-    if form == "view":
-        db.execute("RESET ROLE; SELECT coldfront.drop_iceberg_table(current_schema, 't', true)")
 
 
 def test_default_privileges_suffice_for_security_invoker(db):
     create(db, schema_of(db), "t", COLUMNS)
-    db.execute(f"ALTER VIEW t SET (security_invoker); SET ROLE clerk; INSERT INTO t {ROWS}; RESET ROLE")
+    db.execute(f"SET ROLE clerk; INSERT INTO t {ROWS}; RESET ROLE")
     assert count_as(db, "clerk") == count_as(db, "clerk", "DELETE FROM t") == 40
     db.execute("SELECT coldfront.release_iceberg_table(current_schema, 't')")
     db.execute("SELECT coldfront.adopt_iceberg_table(current_schema, 't'); ALTER VIEW t SET (security_invoker)")
@@ -327,7 +323,7 @@ def new_database(bare: Bare, name: str) -> psycopg.Connection:
 
 def dump(bare: Bare, database: str) -> str:
     where = ["-h", "127.0.0.1", "-p", str(bare.pg.port)]
-    return bare.pg.tool("pg_dump", *where, "-U", "backup", "--include-foreign-data=coldfront", database).stdout
+    return bare.pg.tool("pg_dump", *where, "-U", "backup", "--exclude-schema=users_of_parts", database).stdout
 
 
 def restore(bare: Bare, script: str, database: str) -> psycopg.Connection:
@@ -371,7 +367,7 @@ def test_an_update_protects_the_parts_of_an_older_release():
 def test_restores_protect_the_parts_of_tables(bare):
     schemas = {}
     with new_database(bare, "older") as db:
-        db.execute(f"{DEFAULTS}; CREATE EXTENSION coldfront")
+        db.execute(f"{DEFAULTS}; CREATE EXTENSION coldfront; CREATE SCHEMA users_of_parts")
         for form in ("wal", "partitions"):
             enter_schema(db)
             schemas[form] = schema_of(db)
@@ -379,6 +375,8 @@ def test_restores_protect_the_parts_of_tables(bare):
             restrict(db, own_tables(form))
             move_to_lake(bare, db, form)
             db.execute("ALTER TABLE t FORCE ROW LEVEL SECURITY")
+            # This view makes a dump have the parts of the table.
+            db.execute(f"CREATE VIEW users_of_parts.{form} AS SELECT id FROM {foreign_table(db)}")
         db.execute("GRANT SELECT ON t, _t TO tenant")
         # A dump of release 0.3.0 has the default privileges of the foreign tables.
         older_dump = dump(bare, "older") + f"GRANT ALL ON TABLE {foreign_table(db)} TO clerk; {DEFAULTS};"
@@ -389,7 +387,7 @@ def test_restores_protect_the_parts_of_tables(bare):
     with restore(bare, older_dump, "older_copy") as db:
         assert_protected(db, schemas)
     archive, where = str(bare.pg.data / "older.dump"), ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user]
-    bare.pg.tool("pg_dump", *where, "--format=custom", "--file", archive, "--include-foreign-data=coldfront", "older")
+    bare.pg.tool("pg_dump", *where, "--format=custom", "--file", archive, "--exclude-schema=users_of_parts", "older")
     with new_database(bare, "parallel_copy") as db:
         bare.pg.tool("pg_restore", *where, "--jobs=3", "--exit-on-error", "-d", "parallel_copy", archive)
         assert_protected(db, schemas)

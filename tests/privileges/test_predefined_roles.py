@@ -51,7 +51,6 @@ def test_write_all_data_does_not_cover_internal_tables(bare):
         internal = db.execute(
             "SELECT oid::regclass::text, attname FROM pg_class JOIN pg_attribute ON (attrelid, attnum) = (oid, 1)"
             " WHERE relnamespace::regnamespace::text LIKE 'coldfront%' AND (relkind = 'r' OR relname = 'storage_secret')"
-            " AND relnamespace <> 'coldfront_base'::regnamespace"  # A base table holds the user's rows, which the role may write.
         ).fetchall()
         assert {"coldfront_catalog.iceberg_tables", "coldfront.tiered_views", 'coldfront_delta."app.wal"'} < set(dict(internal))
         for table, column in internal:

@@ -136,21 +136,17 @@ def test_only_a_maintenance_role_works_on_hidden_rows(hidden: Site) -> None:
         hidden.run("REVOKE other FROM keeper", user=None)
 
 
-KINDS = {
-    "real": ["CREATE TABLE {0} (ts timestamptz NOT NULL, v text) USING iceberg", "{1}", "SELECT coldfront.drain('{0}')"],
-    "view": ["SET coldfront.real_tables = off; CREATE TABLE {0} (ts timestamptz NOT NULL, v text) USING iceberg", "{1}"],
-}
 WAITING = ["ALTER TABLE t OWNER TO other", "ALTER TABLE t RENAME TO u", "ALTER TABLE t ADD extra int", "TRUNCATE t", "DROP TABLE t"]
 
 
 @pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("statement", WAITING)
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_waiting_statement_leaves_alone_the_table_that_takes_its_name(site: Site, kind: str, statement: str) -> None:
+def test_a_waiting_statement_leaves_alone_the_table_that_takes_its_name(site: Site, statement: str) -> None:
     shared, own = site.schema, f"own_{site.schema}"
 
     def create(user: str) -> None:
-        site.run(*(step.format("t", f"INSERT INTO t VALUES ('2020-01-01', '{user}')") for step in KINDS[kind]), user=user)
+        insert = f"INSERT INTO t VALUES ('2020-01-01', '{user}')"
+        site.run("CREATE TABLE t (ts timestamptz NOT NULL, v text) USING iceberg", insert, "SELECT coldfront.drain('t')", user=user)
 
     site.run(f"CREATE SCHEMA {own} AUTHORIZATION other", user=None)
     create("other")

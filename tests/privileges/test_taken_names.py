@@ -66,15 +66,6 @@ def test_the_stored_table_of_a_rollup_is_not_mistaken(site: Site, statement: str
     site.fails("TABLE t", DENIED, user="other")
 
 
-def test_another_role_s_sequence_is_not_restarted(site: Site) -> None:
-    site.run("SET coldfront.real_tables = off; CREATE TABLE v (id serial) USING iceberg", "ALTER SEQUENCE v_id_seq RENAME TO t_id_seq", user="other")
-    lock = f"SELECT nextval({site.run('''SELECT 't_id_seq'::regclass::oid''')})"
-    with stalled(site, "TRUNCATE v RESTART IDENTITY", "ALTER SEQUENCE t_id_seq RENAME TO gone", lock):
-        site.run("CREATE TABLE t (id serial); INSERT INTO t SELECT FROM generate_series(1, 50)")
-    assert site.run("SELECT nextval('t_id_seq')") == 51
-    site.run("DROP TABLE v", user="other")
-
-
 def test_untiering_leaves_another_role_s_lifecycle(site: Site) -> None:
     site.run(TABLE.format("t"), EXPIRE.format("t", ""), "CREATE VIEW pin AS SELECT FROM t", user="other")
     with stalled(site, f"SELECT coldfront._untier_at_once({site.run('''SELECT 't'::regclass::oid''')})"):

@@ -56,11 +56,8 @@ def may_read(db: psycopg.Connection, role: str, past: str) -> bool:
         db.execute("RESET ROLE")
 
 
-@pytest.mark.slow(keep=["on"])
-@pytest.mark.parametrize("real_tables", ["on", "off"])
-def test_every_route_needs_a_grant(bare, real_tables):
+def test_every_route_needs_a_grant(bare):
     with database(bare) as db:
-        db.execute(f"SET coldfront.real_tables = {real_tables}")
         past = create(db)
         db.execute(f"CREATE VIEW through AS SELECT * FROM {past}; GRANT SELECT ON through TO PUBLIC")
         db.execute(f"CREATE FUNCTION inlined() RETURNS SETOF t LANGUAGE sql STABLE AS 'SELECT * FROM {past}'")

@@ -253,12 +253,13 @@ def test_the_hints_of_dumps_and_restores(bare: Bare) -> None:
     server, dump = bare.pg, shlex.quote(str(bare.pg.dir / "dump"))
     with bare.connect() as db:
         db.execute("ALTER DATABASE coldfront SET coldfront.dump_cold_rows = off")
-        db.execute("ALTER VIEW view_wal SET (security_barrier = true)")
+        db.execute('CREATE VIEW of_a_part AS TABLE coldfront_cold."public.wal"')
         warnings = succeeds(server, f"pg_dump -Fc -f {dump}.references")
         assert all(f"public.{part} has in Iceberg" in warnings for part in parts(db))
         (options,) = set(re.findall("PGOPTIONS='.*'", warnings))
-        (conversion,) = re.findall("ALTER TABLE .* iceberg", succeeds(server, f"! {options} pg_dump -Fc -f {dump} -t view_wal"))
-        db.execute(f"ALTER VIEW view_wal RESET (security_barrier); {conversion}")
+        assert "drop the views" in succeeds(server, f"! {options} pg_dump -Fc -f {dump} -t wal")
+        db.execute("DROP VIEW of_a_part")
+        assert succeeds(server, f"{options} pg_dump -Fc -f {dump} -t wal") == ""
         assert succeeds(server, f"{options} pg_dump -Fc -f {dump}") == ""
 
     with database(server, "template0") as db:

@@ -179,7 +179,7 @@ def test_a_copy_changes_no_table_of_a_rest_catalog(rest: Postgres, kind: str) ->
         before, later = head(db), f"later_{kind}"
         for statement in (
             "DELETE FROM lake",
-            "INSERT INTO view_lake VALUES (1)",
+            "INSERT INTO lake VALUES (1)",
             "UPDATE adopted SET v = 'x'",
             "TRUNCATE lake",
             "ALTER TABLE lake ADD w int",

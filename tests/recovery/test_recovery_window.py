@@ -32,8 +32,8 @@ DEFINITION = """
     ALTER TABLE "Odd 't" ADD CONSTRAINT later CHECK (s > 0) NOT VALID;
     ALTER TABLE "Odd 't" OWNER TO app;
     COMMENT ON COLUMN "Odd 't".v IS 'it''s';
-    CREATE TRIGGER off BEFORE INSERT ON coldfront_cold."shop.Odd 't" FOR EACH ROW EXECUTE FUNCTION noop();
-    ALTER TABLE coldfront_cold."shop.Odd 't" DISABLE TRIGGER off;
+    CREATE TRIGGER off BEFORE INSERT ON "Odd 't" FOR EACH ROW EXECUTE FUNCTION noop();
+    ALTER TABLE "Odd 't" DISABLE TRIGGER off;
     GRANT SELECT, UPDATE (v) ON "Odd 't" TO clerk WITH GRANT OPTION;
     REVOKE TRUNCATE ON "Odd 't" FROM app;
     SET ROLE clerk; GRANT SELECT (id) ON "Odd 't" TO PUBLIC; RESET ROLE;
@@ -290,7 +290,7 @@ def test_undrop_refuses_changed_dependencies_and_runs_no_code_of_the_owner(bare:
             CREATE TABLE typed (a label[] DEFAULT '{1}', b amount, c bool DEFAULT who(1)) USING iceberg; COMMIT;
             INSERT INTO typed (b) VALUES (1.55); RESET ROLE;
             CREATE TABLE literal (a int) USING iceberg;
-            CREATE TRIGGER odd BEFORE UPDATE ON coldfront_cold."made.literal" FOR EACH ROW WHEN ('{1}'::amount[] IS NULL)
+            CREATE TRIGGER odd BEFORE UPDATE ON literal FOR EACH ROW WHEN ('{1}'::amount[] IS NULL)
                 EXECUTE FUNCTION suppress_redundant_updates_trigger();
             ALTER FUNCTION who OWNER TO CURRENT_USER;
             CREATE TABLE computed (a int, b bool GENERATED ALWAYS AS (who(1)) STORED) USING iceberg;

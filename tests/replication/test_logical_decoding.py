@@ -11,7 +11,7 @@ import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
-from probe import Running, create, fails, waits_for
+from probe import Running, fails, waits_for
 from stack import wait_until
 from warehouse import sql_catalog
 
@@ -25,7 +25,7 @@ PARTITIONED = f"""
     CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');
     CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2021-01-01') TO ('2100-01-01');
     ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE t_old REPLICA IDENTITY FULL"""
-FORMS = ["wal", "lake", "view", "rows", "partitions"]
+FORMS = ["wal", "lake", "rows", "partitions"]
 # Stops at the 30th row while another session holds the lock.
 GATE = "CASE WHEN {} = 30 THEN pg_advisory_xact_lock_shared(1)::text ELSE '' END"
 
@@ -43,8 +43,6 @@ def here(bare) -> Iterator[psycopg.Connection]:
         yield db
         db.execute("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
         db.execute("DROP PUBLICATION IF EXISTS p")
-        if db.execute("SELECT FROM pg_views WHERE viewname = 't'").rowcount:
-            db.execute("SELECT coldfront.drop_iceberg_table('public', 't', true)")
         if db.execute("SELECT FROM coldfront.partition_config").rowcount:
             db.execute("CALL coldfront.untier_table('t')")
         db.execute("DROP TABLE IF EXISTS heap, t, copied CASCADE")
@@ -55,9 +53,7 @@ def here(bare) -> Iterator[psycopg.Connection]:
 
 def make(bare: Bare, db: psycopg.Connection, form: str, directory) -> None:
     """Creates the table t, and gives it and the table heap 120 rows, which are cold in t."""
-    if form == "view":
-        create(db, "public", "t", COLUMNS)
-    elif form == "partitions":
+    if form == "partitions":
         db.execute(PARTITIONED)
     else:
         db.execute(f"CREATE TABLE t ({COLUMNS}) USING {'heap' if form == 'rows' else 'iceberg'}; ALTER TABLE t REPLICA IDENTITY FULL")
@@ -154,7 +150,7 @@ def test_only_a_slot_that_expects_the_table_slows_its_writes_down(bare, here):
     assert not bypasses_heap(here)
 
 
-@pytest.mark.parametrize("form", ["wal", "lake", "view"])
+@pytest.mark.parametrize("form", ["wal", "lake"])
 def test_a_new_slot_waits_for_a_write_that_it_cannot_decode(bare, here, form, tmp_path):
     make(bare, here, form, tmp_path)
     with bare.connect() as writer, bare.connect() as reader:
@@ -205,7 +201,7 @@ def test_a_transaction_notices_a_publication_between_its_statements(bare, here, 
     assert sent(here) == "D" * 20
 
 
-@pytest.mark.parametrize("form", ["wal", "view"])
+@pytest.mark.parametrize("form", ["wal", "lake"])
 def test_a_slot_gets_the_rows_that_a_rollback_changes(bare, here, form, tmp_path):
     make(bare, here, form, tmp_path)
     here.execute("INSERT INTO t VALUES (1, NULL, 'twice'), (1, NULL, 'twice'); INSERT INTO heap SELECT * FROM t WHERE v = 'twice'")

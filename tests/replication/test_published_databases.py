@@ -247,15 +247,14 @@ def test_an_ordinary_owner_tiers_a_table_that_a_new_subscriber_then_copies(bare,
 
 
 @pytest.mark.slow
-def test_a_view_in_a_publication_of_all_tables_is_reported_with_a_remedy(bare):
-    warning = "publication p sends the rows of the view public.{}"
+def test_the_tables_of_create_iceberg_table_are_published_without_a_key(bare):
     with database(bare, EXTENSION) as source:
         create(source, "public", "t", "id integer, v text")
-        source.execute("INSERT INTO t VALUES (1, 'a')")
-        assert warning.format("t") in notices(source, "CREATE PUBLICATION p FOR ALL TABLES")
-        assert warning.format("u") in notices(source, """SELECT coldfront.create_iceberg_table('public', 'u', '[{"name": "id", "type": "integer"}]')""")
-        for _, remedy in findings(source):
-            source.execute(remedy)
+        source.execute("INSERT INTO t VALUES (1, 'a'), (2, 'b')")
+        assert notices(source, "CREATE PUBLICATION p FOR ALL TABLES") == ""
+        create(source, "public", "u", "id integer")
+        assert findings(source) == []
         with database(bare, TABLE, "CREATE TABLE u (id integer)") as target, subscribed(bare, source, target) as same:
-            source.execute("INSERT INTO t VALUES (2, 'b')")
-            same("TABLE t")
+            source.execute("INSERT INTO t VALUES (3, 'c'); UPDATE t SET v = 'changed' WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO u VALUES (1)")
+            same("TABLE t ORDER BY id")
+            same("TABLE u")

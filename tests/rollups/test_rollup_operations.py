@@ -403,7 +403,7 @@ def mesh():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["lake", "wal", "view-wal", "partitions-lake"])
+@pytest.mark.parametrize("kind", ["lake", "wal", "partitions-lake"])
 def test_each_server_of_a_mesh_has_exact_rollups(mesh, kind):
     with mesh.connect(0) as first, mesh.connect(1) as second:
         t = Source(mesh.stack, first, kind)
