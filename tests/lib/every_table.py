@@ -16,8 +16,8 @@ HOT, UPDATED, INSERTED = {11, 12, 13, 21}, {1}, {21}
 LEFT = {
     "wal": UPDATED | INSERTED,
     "lake": set(),
-    "view_wal": UPDATED | INSERTED,
-    "view_lake": set(),
+    "function_wal": UPDATED | INSERTED,
+    "function_lake": set(),
     "adopted": set(),
     "read_only": set(),
     "by_rows": HOT | UPDATED,
@@ -46,7 +46,7 @@ def create_tables(server: Postgres, db: psycopg.Connection) -> None:
         CREATE TABLE by_partitions ({COLUMNS}, PRIMARY KEY (id, ts)) PARTITION BY RANGE (ts);
         CREATE TABLE earlier PARTITION OF by_partitions FOR VALUES FROM ('{old}') TO (timestamp '{old}' + interval '1 month');
         CREATE TABLE recent PARTITION OF by_partitions FOR VALUES FROM ('{begin}') TO ('{end}')""")
-    for table in "view_wal", "view_lake", "adopted", "read_only":
+    for table in "function_wal", "function_lake", "adopted", "read_only":
         create(db, "public", table, COLUMNS)
     changes = ["UPDATE {} SET v = 'changed' WHERE id = 1", "DELETE FROM {} WHERE id = 2", f"INSERT INTO {{}} VALUES (21, '{begin}', 'new')"]
     rows = f"SELECT i, CASE WHEN i < 10 THEN timestamptz '{old}' ELSE current_date END, 'v' FROM unnest('{{{{1,2,3,4,11,12,13}}}}'::int[]) AS i"
@@ -57,7 +57,7 @@ def create_tables(server: Postgres, db: psycopg.Connection) -> None:
         db.execute(f"CALL coldfront.tier_table('{table}', 'ts', '40 days', method => '{'partitions' if table == 'by_partitions' else 'rows'}')")
     archive(server)
     db.execute("SELECT coldfront.drain('wal')")
-    for table, path in {"lake": "lake", "view_wal": "wal", "by_partitions": "wal"}.items():
+    for table, path in {"lake": "lake", "function_wal": "wal", "by_partitions": "wal"}.items():
         db.execute("SELECT coldfront.set_write_path('public', %s, %s)", [table, path])
     for table in LEFT:
         change(db, table, *changes)

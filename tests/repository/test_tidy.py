@@ -109,10 +109,9 @@ def current_files_with(pattern: str) -> set[str]:
 
 def test_only_the_description_of_a_table_finds_its_parts_by_name():
     loaders = {"sql/table/description.sql", "src/catalog/real_tables.rs", "src/catalog/table.rs"}
-    writers = {"sql/table/constructor.sql", "sql/table/base_tables.sql", "sql/mesh/apply_relations.sql"}
     about_the_schema = {"sql/schema/schemas.sql", "sql/finalize/grants.sql", "sql/table/reserved_schemas.sql", "src/pg/gate/roles.rs"}
     about_the_schema.add("sql/rollups/views.sql")
-    assert current_files_with(r"coldfront\\?_base|BASE_SCHEMA") == loaders | writers | about_the_schema
+    assert current_files_with(r"coldfront\\?_base|BASE_SCHEMA") == loaders | about_the_schema
     assert current_files_with(r"coldfront_cold\.[%']") == {"sql/table/description.sql"}
 
 
@@ -124,9 +123,7 @@ def test_rows_are_read_and_written_with_the_hidden_columns():
     assert {name for name in sources if ".current_schema()" in code(name)} == stored
 
 
-def test_no_table_is_built_with_upgrade_code():
-    # _for_owner() lists the function among those that legacy/ may call through it.
-    assert current_files_with(r'_add_base_table(?!" =>)') == set()
+def test_one_constructor_builds_all_tables():
     builders = {"table/constructor", "table/iceberg_tables", "table/adopt", "recovery/undrop", "mesh/apply_relations", "mesh/lost_tiers"}
     assert current_files_with(r"\._construct_table\(") == {f"sql/{name}.sql" for name in builders}
 

@@ -37,8 +37,13 @@ pub fn prepare(statement: Tree) {
     let is_whole = |table| {
         !Table::is_cold_partition(table) || partition::parent(table).is_some_and(|parent| relations.contains(&parent))
     };
+    // So it does for an adopted table that the statement does not name, because other programs may use it.
+    let is_meant = |table| {
+        (statement.is::<pg_sys::DropStmt>() && roots.contains(&Object::relation(table)))
+            || !Table::foreign_table_of(table).is_some_and(Table::is_adopted)
+    };
     for &relation in &relations {
-        if real_tables::is_real_table(relation) && is_whole(relation) {
+        if real_tables::is_real_table(relation) && is_whole(relation) && is_meant(relation) {
             unbind(relation);
         } else if catalog::relation_kind(relation) != pg_sys::RELKIND_COMPOSITE_TYPE {
             continue;

@@ -139,15 +139,15 @@ pub(super) fn refuse_unmarked_buckets(table: pg_sys::Oid) {
     }
 }
 
-/// Whether the pattern in pg_dump's search for foreign servers names ColdFront's, and does not merely match it, as `*` does.
-fn names_own_server(query: Tree<pg_sys::Query>) -> bool {
+/// Whether the pattern in pg_dump's search for foreign servers matches ColdFront's.
+fn matches_own_server(query: Tree<pg_sys::Query>) -> bool {
     let matches = |pattern: String| {
         let [name, pattern] = ["coldfront", &pattern].map(|text| text.into_datum().expect("a string is not NULL"));
         // SAFETY: the function takes two texts, and returns a boolean.
         unsafe { pg_sys::OidFunctionCall2Coll(pg_sys::F_TEXTREGEXEQ.into(), pg_sys::C_COLLATION_OID, name, pattern) }
     };
-    let patterns = query.where_clause().own_nodes::<pg_sys::Const>().into_iter().filter_map(|pattern| pattern.output());
-    patterns.filter(|pattern| pattern.contains("coldfront")).any(|pattern| matches(pattern).value() != 0)
+    let constants = query.where_clause().own_nodes::<pg_sys::Const>();
+    constants.into_iter().filter_map(|pattern| pattern.output()).any(|pattern| matches(pattern).value() != 0)
 }
 
 /// pg_dump joins `pg_attribute` to an array of the relations that it dumps.
@@ -241,7 +241,7 @@ pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: 
         dump_start::note_query();
         let text = catalog::text((*state).p_sourcetext);
         let servers = text.strip_prefix(SERVER_SEARCH);
-        if servers.is_some() && names_own_server(query) {
+        if servers.is_some() && matches_own_server(query) {
             INCLUDES_FOREIGN_DATA.set(true);
         }
         HAS_VIEWS.set(HAS_VIEWS.get() || text.starts_with("SELECT pg_catalog.pg_get_viewdef("));

@@ -10,7 +10,7 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::table::{Table, has_view_sources},
+    catalog::table::{Kind, Table, has_view_sources},
     delta,
     error::Error,
     pg::{catalog, config, node, privilege, tree::Tree, xact},
@@ -72,13 +72,16 @@ pub fn refuse_drop(relation: pg_sys::Oid) {
         .raise();
     }
     if let Some(entry) = Table::find(relation) {
+        let names = format!("'{}', '{}'", entry.schema, entry.table);
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
             format!("coldfront: cannot drop {}, because its rows are stored in Iceberg", entry.relation()),
-            format!(
-                "Use SELECT coldfront.drop_iceberg_table('{}', '{}', p_purge), where p_purge specifies whether to delete the files too.",
-                entry.schema, entry.table
-            ),
+            match entry.kind {
+                Kind::ReadOnly => format!("Use SELECT coldfront.release_iceberg_table({names})."),
+                _ => format!(
+                    "Use SELECT coldfront.drop_iceberg_table({names}, p_purge), where p_purge specifies whether to delete the files too."
+                ),
+            },
         )
         .raise();
     }

@@ -293,7 +293,7 @@ impl Stubs<'_> {
     }
 
     /// Inserts a tombstone for a location that has no stub.
-    pub(super) fn insert_tombstone(&self, location: Location, number: i64, successor: Option<Successor>, command: u32) {
+    pub fn insert_tombstone(&self, location: Location, number: i64, successor: Option<Successor>, command: u32) {
         self.add_index_entries(self.0.insert_tuple(&location.tombstone(number, successor), command, 0));
     }
 
@@ -435,13 +435,13 @@ impl Stubs<'_> {
 }
 
 /// A stub's file and position.
-pub(super) struct Location {
+pub struct Location {
     file: String,
     position: i64,
 }
 
 impl Location {
-    pub(super) fn new(file: &str, position: i64) -> Self {
+    pub fn new(file: &str, position: i64) -> Self {
         Self { file: file.to_owned(), position }
     }
 

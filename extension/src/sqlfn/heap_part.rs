@@ -5,11 +5,10 @@ use pgrx::{iter::TableIterator, name, pg_extern, pg_sys};
 use crate::{
     catalog::{
         real_tables,
-        table::Table,
         table_changes::{self, Change},
     },
     ddl::{guard, real_constraints},
-    delta::{self, heap_drain, heap_part},
+    delta::{heap_drain, heap_part},
     error::{Error, OrRaise},
     pg::{catalog, gate, internals, locks, privilege},
 };
