@@ -31,7 +31,7 @@ CONVERT = "CALL coldfront.convert_older_tables()"
 
 @pytest.fixture(scope="module")
 def bare() -> Iterator[Bare]:
-    with Bare(SCRATCH / f"restored-views-{os.getpid()}", **SETTINGS) as made:
+    with Bare(SCRATCH / f"restored-views-{os.getpid()}", **{**SETTINGS, "coldfront.drain_ms": "0"}) as made:
         yield made
 
 
@@ -46,7 +46,6 @@ def schema_of(db: psycopg.Connection) -> str:
 
 
 def restore(db: psycopg.Connection, *definitions: str) -> None:
-    """The background worker can convert the view as soon as this transaction has ended."""
     with db.transaction():
         db.execute(OLDER_VIEW.format(s=schema_of(db)))
         for definition in definitions:
@@ -65,10 +64,8 @@ def restore(db: psycopg.Connection, *definitions: str) -> None:
     ],
 )
 def test_a_change_needs_the_conversion(db, statement, rows):
-    with db.transaction():
-        restore(db)
-        with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="convert_older_tables"), db.transaction():
-            db.execute(statement)
+    restore(db)
+    assert CONVERT in fails(db, statement, "55000").diag.message_hint
     db.execute(CONVERT)
     db.execute(statement)
     assert db.execute("TABLE above ORDER BY id").fetchall() == rows

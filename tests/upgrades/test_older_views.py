@@ -73,7 +73,7 @@ def assert_works_for_the_application(db: psycopg.Connection, table: str) -> None
     db.execute("SET ROLE app")
     change(db, "t", "INSERT INTO {} (v) VALUES ('after')", "UPDATE {} SET v = 'again' WHERE id IN (1, 50)")
     assert fails(db, "INSERT INTO t VALUES (1, 'far too long')", "23514").diag.constraint_name == "short"
-    fails(db, "DELETE FROM t", "42501")
+    fails(db, "UPDATE t SET id = 0", "42501")
     db.execute("RESET ROLE")
     assert db.execute("SELECT coldfront.drain(%s)", [table]).fetchone()[0] > 0
     assert differences(db, "t") == []

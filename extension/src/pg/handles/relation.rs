@@ -40,16 +40,6 @@ impl<'a> Rel<'a> {
         fields(unsafe { self.0.as_ref() })
     }
 
-    /// Returns the events for which a view has INSTEAD OF triggers, as bits of a trigger's type.
-    pub fn instead_events(self) -> u32 {
-        // SAFETY: the relation is open while its trigger descriptor, which may be null, is read.
-        unsafe { self.read(|entry| entry.trigdesc).as_ref() }.map_or(0, |has| {
-            u32::from(has.trig_insert_instead_row) * pg_sys::TRIGGER_TYPE_INSERT
-                + u32::from(has.trig_update_instead_row) * pg_sys::TRIGGER_TYPE_UPDATE
-                + u32::from(has.trig_delete_instead_row) * pg_sys::TRIGGER_TYPE_DELETE
-        })
-    }
-
     pub fn oid(self) -> Oid {
         self.read(|entry| entry.rd_id)
     }
