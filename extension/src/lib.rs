@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `hooks`, `legacy` | PostgreSQL's hooks and transaction callbacks; the conversion of earlier releases' tables |
 //! | `sqlfn` | functions called from SQL |
+//! | `dump`, `catalog_queries` | dumps and restores; what queries on the system catalogs return |
 //! | `ddl`, `worker` | utility statements; background workers |
 //! | `table` | the table access method of real tables |
 //! | `fdw`, `rollup` | the callbacks of the foreign data wrapper; rollups |
@@ -28,10 +29,12 @@
 //! | `pg` | wrappers around PostgreSQL's C interface; only `pg::compat` knows major versions |
 
 mod catalog;
+mod catalog_queries;
 mod convert;
 mod ddl;
 mod delta;
 mod deparse;
+mod dump;
 mod engine;
 mod error;
 mod fdw;
@@ -91,7 +94,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     worker::login::init();
     worker::long_pass::init();
     worker::overdue::init();
-    worker::succession::init();
+    worker::restarts::init();
     worker::unused::init();
     engine::client::outage::init();
     scan::statistics::init();

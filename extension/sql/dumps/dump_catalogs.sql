@@ -1,6 +1,6 @@
 -- What pg_dump reads in place of PostgreSQL's catalogs. A table with cold rows appears as a heap table with all its
--- rows and a label, from which recovery/restore_labels.sql tiers it again. The relations that are only its parts do
--- not appear. extension/src/ddl/dump_catalogs.rs calls these functions as a superuser, for the role p_user.
+-- rows and a label, from which dumps/restore_labels.sql tiers it again. The relations that are only its parts do
+-- not appear. extension/src/dump/dump_catalogs.rs calls these functions as a superuser, for the role p_user.
 -- See docs/internals/dumps.md.
 
 -- Whether the view of a read-only table has nothing that a table of its name could not have.

@@ -293,7 +293,7 @@ BEGIN
 END
 $$;
 
--- Does the same for the relations whose owner has changed. See extension/src/ddl/reassign.rs.
+-- Does the same for the relations whose owner has changed. See extension/src/ddl/replication/reassign_owned.rs.
 CREATE OR REPLACE FUNCTION coldfront._publish_owners() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

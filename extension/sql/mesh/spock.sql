@@ -1,5 +1,5 @@
 -- A mesh beside Spock. Spock replicates the heap tables, and the mesh shares the Iceberg tables. See also
--- extension/src/ddl/spock.rs.
+-- extension/src/ddl/replication/spock.rs.
 
 -- Returns one of Spock's tables, or NULL if the database lacks that extension.
 CREATE OR REPLACE FUNCTION coldfront._spock_table(p_name name) RETURNS regclass

@@ -1,4 +1,4 @@
--- Gives a table the files of the heap that its first pass has written. See tiering/first_pass_steps.sql.
+-- Gives a table the files of the heap that its first pass has written. See tiering/rows/first_pass_steps.sql.
 
 -- Makes PostgreSQL drop one relation with another.
 CREATE OR REPLACE FUNCTION coldfront._drop_with(p_relation regclass, p_other regclass) RETURNS void
@@ -15,7 +15,7 @@ CREATE OR REPLACE FUNCTION coldfront._yield_to_drops(p_relation regclass) RETURN
        AND refclassid <> 'pg_namespace'::regclass;
 $$;
 
--- See extension/src/ddl/storage_exchange.rs.
+-- See extension/src/ddl/guard/storage_exchange.rs.
 CREATE OR REPLACE FUNCTION coldfront._allow_exchange(p_table oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_allow_exchange_wrapper';
 

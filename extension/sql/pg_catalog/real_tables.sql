@@ -2,7 +2,7 @@
 
 -- Other engines need the values of generated columns, so those of a new Iceberg table are stored. That is not possible
 -- if the table has rows, or inherits the column. A tiered table, which begins as a heap table, keeps virtual columns.
--- For a column that is added later, see extension/src/ddl/virtual_columns.rs.
+-- For a column that is added later, see extension/src/ddl/alter_table/virtual_columns.rs.
 CREATE OR REPLACE FUNCTION coldfront._check_real_columns(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

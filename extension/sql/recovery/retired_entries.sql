@@ -2,7 +2,7 @@
 --
 -- That happens at the end of a session, which can neither fail nor wait for the lake. The entry therefore only gives up
 -- its name at first, so that the next table of that name gets neither its cold rows nor its settings. The background
--- worker does the rest. See extension/src/ddl/dropped_names.rs.
+-- worker does the rest. See extension/src/ddl/drops/dropped_names.rs.
 
 -- No user can create a schema whose name begins with pg_.
 CREATE OR REPLACE FUNCTION coldfront._retire_entry(p_schema text, p_table text) RETURNS void

@@ -1,5 +1,6 @@
--- Rewrites the cold rows of a real table when a label of an enum is renamed. extension/src/ddl/enum_labels.rs calls
--- these functions as a superuser, with the table locked and the DDL guards suspended.
+-- Rewrites the cold rows of a real table when a label of an enum is renamed.
+-- extension/src/ddl/alter_type/enum_labels.rs calls these functions as a superuser, with the table locked and the DDL
+-- guards suspended.
 
 -- Moves the cold rows that may have a label to a temporary table, which stores enum values as OIDs. p_nested lists the
 -- columns that have the enum inside arrays or composite values.

@@ -1,5 +1,5 @@
 -- The planner calls these functions in place of columns of pg_class and pg_stats. See
--- extension/src/ddl/shown_catalogs.rs.
+-- extension/src/catalog_queries/shown_catalogs.rs.
 
 CREATE OR REPLACE FUNCTION coldfront._shown_reltuples(p_relation oid, p_stored real) RETURNS real
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_shown_reltuples_wrapper';
@@ -14,7 +14,7 @@ CREATE OR REPLACE FUNCTION coldfront._shown_relpages(p_relation oid, p_stored in
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_shown_relpages_wrapper';
 
 -- The planner calls this in place of p_function, which is one of PostgreSQL's size functions. See
--- extension/src/ddl/shown_sizes.rs.
+-- extension/src/catalog_queries/shown_sizes.rs.
 CREATE OR REPLACE FUNCTION coldfront._shown_size(p_function oid, p_relation regclass, p_fork text) RETURNS bigint
     LANGUAGE c STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', '_shown_size_wrapper';
 

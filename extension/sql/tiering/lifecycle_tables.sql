@@ -2,8 +2,9 @@
 --
 -- A lifecycle deletes rows, so it must not pass to another table that gets the same name. Dumps and programs identify
 -- it by name, and a trigger records the OID that the name had at that time. Drops and renames take the lifecycle along
--- (extension/src/ddl/dropped_names.rs and rename.rs). One that has lost its table nevertheless is called stray, and
--- applies to nothing. Steps must therefore find their lifecycle with _lifecycle() or _lifecycle_of().
+-- (extension/src/ddl/drops/dropped_names.rs and extension/src/ddl/alter_table/rename.rs). One that has lost its table
+-- nevertheless is called stray, and applies to nothing. Steps must therefore find their lifecycle with _lifecycle() or
+-- _lifecycle_of().
 
 -- Whether a relation has a name now, whatever the transaction's snapshot shows.
 CREATE OR REPLACE FUNCTION coldfront._has_name(p_relation oid, p_schema name, p_table name) RETURNS boolean

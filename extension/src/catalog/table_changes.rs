@@ -1,7 +1,7 @@
 //! The changes that running utility statements have made to real tables, and that the lake does not have yet.
 //!
 //! PostgreSQL reads a table in the middle of ALTER TABLE, and triggers can use it before the statement has ended. Readers
-//! and drains therefore consult this list. `ddl::real_tables` applies the changes when the statement ends.
+//! and drains therefore consult this list. `ddl::lake_changes` applies the changes when the statement ends.
 
 use std::cell::RefCell;
 

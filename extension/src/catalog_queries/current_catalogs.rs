@@ -11,8 +11,10 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::guard;
-use crate::pg::{internals, own_code, own_relations, tree::Tree, xact};
+use crate::{
+    ddl::guard,
+    pg::{internals, own_code, own_relations, tree::Tree, xact},
+};
 
 /// The extension's tables whose rows are renamed or dropped together with a relation.
 const DEFINITIONS: [&str; 7] = [

@@ -18,9 +18,9 @@ use pgrx::{
     },
 };
 
-use super::guard;
 use crate::{
     catalog::{registry, table::PART_SCHEMAS},
+    ddl::guard,
     delta::heap_part,
     pg::{
         catalog, config, functions,

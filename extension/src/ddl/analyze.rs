@@ -6,7 +6,7 @@
 
 use pgrx::{PgSqlErrorCode, pg_sys};
 
-use super::{plan::Plan, syntax, views::registered};
+use super::{guard::views::registered, plan::Plan, syntax};
 use crate::{
     catalog::{installation, real_tables, registry, table::Table},
     fdw::analyze::{partitioned, report_failure, tolerating_failures},

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Runs a query of the extension, whose first parameter is the table, with the privileges that the lake requires.
-pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, others: &[DatumWithOid]) -> Option<T> {
+pub fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, others: &[DatumWithOid]) -> Option<T> {
     let others = others.iter().map(|other| match other.datum() {
         // SAFETY: the argument is copied with its type, and the original outlives the query.
         Some(value) => unsafe { DatumWithOid::new(value.sans_lifetime(), other.oid()) },

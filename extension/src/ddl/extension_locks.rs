@@ -33,7 +33,7 @@ const MEMBERS: &str = "
       JOIN pg_class AS c ON (c.tableoid, c.oid) = (d.classid, d.objid)
      WHERE e.extname = 'coldfront' AND e.extversion IS DISTINCT FROM $1 AND c.relkind IN ('r', 'v')";
 
-pub(super) fn before_update(statement: Tree<pg_sys::AlterExtensionStmt>) {
+pub fn before_update(statement: Tree<pg_sys::AlterExtensionStmt>) {
     // The only possible option is the new version.
     let version = statement.options().last().map(|option| option.text());
     if statement.extname() == NAME {
@@ -41,7 +41,7 @@ pub(super) fn before_update(statement: Tree<pg_sys::AlterExtensionStmt>) {
     }
 }
 
-pub(super) fn before_drop(statement: Tree<pg_sys::DropStmt>) {
+pub fn before_drop(statement: Tree<pg_sys::DropStmt>) {
     let names = || syntax::extension_names(statement);
     if statement.remove_type() == pg_sys::ObjectType::OBJECT_EXTENSION && names().iter().any(|name| name == NAME) {
         // The guard would refuse only after PostgreSQL has locked every table and its parts. That would stall the

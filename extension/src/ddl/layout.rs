@@ -10,7 +10,7 @@
 use coldfront_core::{partition, sqlstate};
 use pgrx::{Spi, pg_sys};
 
-use super::held;
+use super::name_locks;
 use crate::{
     error::{Error, OrRaise},
     pg::{
@@ -72,7 +72,7 @@ impl Layout {
             return;
         }
         xact::see_last_command();
-        let entry = held::table(relation, pg_sys::AccessShareLock).expect("the table is registered");
+        let entry = name_locks::table(relation, pg_sys::AccessShareLock).expect("the table is registered");
         let (schema, table) = (entry.schema.as_str(), entry.table.as_str());
         let arguments = [schema.into(), table.into(), self.partition_by.clone().into(), self.sort_by.clone().into()];
         privilege::as_bootstrap_superuser(|| {

@@ -7,7 +7,7 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, Oid},
 };
 
-use super::{call::call, guard, restore, syntax};
+use super::{call::call, guard, restore_session, syntax};
 use crate::{
     catalog::{
         real_tables,
@@ -89,7 +89,7 @@ pub extern "C-unwind" fn after(statement: Tree) {
         Tag::T_CreateSeqStmt => remove_default_privileges(statement.expect_kind::<pg_sys::CreateSeqStmt>().sequence()),
         Tag::T_GrantStmt => follow_revoke(statement.expect_kind()),
         // A dump has these statements after all grants.
-        Tag::T_AlterDefaultPrivilegesStmt if restore::is_restoring() && has_function(c"_confine_parts") => {
+        Tag::T_AlterDefaultPrivilegesStmt if restore_session::is_restoring() && has_function(c"_confine_parts") => {
             let query = "SELECT coldfront._confine_foreign_tables()";
             xact::with_snapshot(|| call::<()>(pg_sys::InvalidOid, query, &[]));
         }

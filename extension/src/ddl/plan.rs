@@ -2,7 +2,12 @@
 
 use pgrx::pg_sys;
 
-use super::{files::transfer::Transfer, owner::NewOwner, rename, replication, types};
+use super::{
+    alter_table::{owner::NewOwner, rename},
+    alter_type,
+    copy::files::transfer::Transfer,
+    replication,
+};
 use crate::{
     pg::{node_tags::Tagged, tree::Tree},
     table::validation::new_constraints::Verification,
@@ -21,29 +26,29 @@ pub struct Plan<'a> {
     /// Temporary tables that LIKE reads, to be dropped afterwards.
     pub like_sources: Vec<String>,
     /// A domain whose new constraints cold rows must satisfy.
-    pub(super) domain: Option<types::AlteredDomain>,
+    pub domain: Option<alter_type::AlteredDomain>,
     /// The statement needs only the cold rows that could violate its new constraints.
-    pub(super) verification: Option<Verification>,
+    pub verification: Option<Verification>,
     /// Null, or a COPY with files that is run in place of the statement.
     pub transfer: *mut Transfer<'a>,
     /// Null, or the text of a COPY that fills the new table at the very end.
     pub load: *const std::ffi::c_char,
     /// A new owner to give to the other parts of a relation afterwards.
-    pub(super) owner: Option<NewOwner>,
+    pub owner: Option<NewOwner>,
     /// The statement itself must not be run, because the handlers do all of its work.
     pub is_done: bool,
     /// A rename to record in the registry afterwards.
     pub renamed: Option<rename::Pending>,
     /// A publication or a subscription to examine afterwards.
-    pub(super) replication: Option<replication::Subject>,
+    pub replication: Option<replication::Subject>,
     /// The statement sets `coldfront.min_watermark`.
-    pub(super) sets_watermark: bool,
+    pub sets_watermark: bool,
     /// The statement is a DO or CALL, which can catch an error that leaves the transaction unable to commit.
-    pub(super) is_block: bool,
+    pub is_block: bool,
     /// A snapshot was pushed for the statement and must be popped.
-    pub(super) has_snapshot: bool,
+    pub has_snapshot: bool,
     /// The nesting level of the settings that were changed for the statement.
-    pub(super) settings: Option<i32>,
+    pub settings: Option<i32>,
 }
 
 impl<'a> Plan<'a> {
@@ -53,13 +58,13 @@ impl<'a> Plan<'a> {
     }
 
     /// Replaces the statement with a copy, because the original may be cached, and returns its utility statement.
-    pub(super) fn edit<T: Tagged>(&mut self) -> Tree<'a, T> {
+    pub fn edit<T: Tagged>(&mut self) -> Tree<'a, T> {
         self.statement = self.statement.copy();
         self.utility().expect_kind()
     }
 
     /// Keeps PostgreSQL from running the statement. The copy tells the dispatcher that the plan has an effect.
-    pub(super) fn skip(&mut self) {
+    pub fn skip(&mut self) {
         (self.statement, self.is_done) = (self.statement.copy(), true);
     }
 }

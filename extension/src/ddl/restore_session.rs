@@ -14,7 +14,7 @@ const RESTORE_LOCK: u32 = 0x6366_7273;
 
 thread_local! {
     /// The relation that the last DROP of a restore named.
-    pub(super) static CLEANED: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
+    pub static CLEANED: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
 }
 
 /// Whether an administrator is running the output of pg_dump, which does not check function bodies.
@@ -37,7 +37,7 @@ pub extern "C-unwind" fn loads_rows() -> bool {
 }
 
 /// Keeps the archiver away from restored tables until this session ends.
-pub(super) fn delay_first_passes() {
+pub fn delay_first_passes() {
     locks::share_in_database(RESTORE_LOCK);
 }
 

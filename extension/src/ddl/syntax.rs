@@ -12,7 +12,7 @@ use crate::pg::{
 /// Resolves a name without locking the relation. Returns `InvalidOid` if there is no name or no such relation.
 ///
 /// PostgreSQL resolves the name again, and may then find another relation. No right may rest on the two being the same: a
-/// handler checks the user's privilege on this OID before it does privileged work, and [`super::rights`] has the refusals.
+/// handler checks the user's privilege on this OID before it does privileged work, and [`super::guard::rights`] has the refusals.
 pub fn resolve<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Oid {
     range.into().map_or(pg_sys::InvalidOid, |range| look_up(range, pg_sys::NoLock, RVR_MISSING_OK))
 }

@@ -10,8 +10,8 @@ use pgrx::{
 };
 
 use super::{
-    archived_names,
     call::call,
+    drops::archived_names,
     plan::Plan,
     syntax,
     tier_roles::{Role, refuse_for_part, role},

@@ -5,9 +5,9 @@
 
 use pgrx::pg_sys::{self, ObjectType as Kind};
 
-use super::{call::call, dependencies, drops, restore};
 use crate::{
     catalog::{installation, registry},
+    ddl::{call::call, dependencies, drops, restore_session},
     pg::{catalog, tree::Tree, xact},
 };
 
@@ -17,7 +17,7 @@ const USED_BY_COLUMNS: [Kind::Type; 4] =
 
 /// Follows the creation of a heap table, which may have taken the place of a real table.
 pub(super) fn make_way_for(table: pg_sys::Oid) {
-    if restore::is_restoring() {
+    if restore_session::is_restoring() {
         let (schema, name) = catalog::schema_and_name(table);
         remove(table, |entry| entry.has_name(&schema, &name));
     }

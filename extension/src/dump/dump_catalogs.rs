@@ -1,7 +1,7 @@
 //! Shows pg_dump a table with cold rows as a heap table that has all its rows.
 //!
 //! pg_dump decides from the catalogs which objects to write, and has no interface for extensions. In its transaction, each
-//! catalog that describes such a table is therefore replaced by a query, which `sql/recovery/dump_catalogs.sql` builds.
+//! catalog that describes such a table is therefore replaced by a query, which `sql/dumps/dump_catalogs.sql` builds.
 //! The catalogs are found by their names, so the rest of a query may differ between versions of pg_dump.
 
 use std::{
@@ -18,9 +18,10 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::{dump_start, list_partitions, syntax};
+use super::dump_start;
 use crate::{
     catalog::{installation, registry, table::Table},
+    ddl::{guard::list_partitions, syntax},
     delta::heap_part,
     error::{Error, OrRaise},
     gucs::dumps,

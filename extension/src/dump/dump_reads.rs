@@ -16,9 +16,10 @@ use pgrx::{
     pg_sys::{self, NodeTag, Oid},
 };
 
-use super::{dump_catalogs, plan::Plan, syntax};
+use super::dump_catalogs;
 use crate::{
     catalog::{real_tables, table::Table},
+    ddl::{plan::Plan, syntax},
     delta::heap_part::{self, Parts},
     error::Error,
     pg::{
@@ -101,7 +102,7 @@ pub fn with_own_cursor<T>(open: impl FnOnce() -> T) -> T {
 }
 
 /// Runs after the statement for which [`begin`] has set `dump_cursor` has declared that cursor.
-pub(super) fn cursor_declared(relation: Oid) {
+pub fn cursor_declared(relation: Oid) {
     if portal::keep_with_cursor(CURSOR, Declaration) {
         DECLARED.set(Some(relation));
     }

@@ -1,5 +1,11 @@
 //! Handlers for the statements that pg_dump sends, and for those in its output. See docs/internals/dumps.md.
 
+mod cleaned_tables;
+pub mod dump_catalogs;
+pub mod dump_reads;
+pub mod dump_start;
+pub mod restore_labels;
+
 use std::cell::RefCell;
 
 use coldfront_core::sqlstate;
@@ -8,17 +14,17 @@ use pgrx::{
     pg_sys::{self, NodeTag},
 };
 
-use super::{
-    cleaned_tables, copy, dump_catalogs, dump_reads, dump_start, guard, part_access,
-    plan::Plan,
-    restore::{self, CLEANED, is_restoring},
-    syntax,
-    tier_roles::{self, Role},
-};
 use crate::{
     catalog::{
         installation, real_tables, registry,
         table::{Kind, PART_SCHEMAS, Table, has_view_sources},
+    },
+    ddl::{
+        copy, guard, part_access,
+        plan::Plan,
+        restore_session::{self, CLEANED, is_restoring},
+        syntax,
+        tier_roles::{self, Role},
     },
     delta::heap_part,
     error::{Error, OrRaise},
@@ -63,10 +69,10 @@ pub fn handle(plan: &mut Plan) -> bool {
     refuse_unrestorable(statement);
     add_cold_rows(plan);
     skip_empty_part(plan);
-    if !restore::is_restoring_as_any_role() {
+    if !restore_session::is_restoring_as_any_role() {
         return false;
     }
-    restore::delay_first_passes();
+    restore_session::delay_first_passes();
     let only_drops = statement.tag() == NodeTag::T_AlterTableStmt && only_drops_parts(statement.expect_kind());
     if (only_drops && drops_inherited_key(statement.expect_kind())) || drops_tier_of_whole_table(statement) {
         plan.skip();

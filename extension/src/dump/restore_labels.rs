@@ -7,9 +7,10 @@ use std::cell::RefCell;
 use coldfront_core::sqlstate;
 use pgrx::{pg_guard, pg_sys};
 
-use super::{call::call, cleaned_tables, plan::Plan, rights, syntax};
+use super::cleaned_tables;
 use crate::{
     catalog::{installation, real_tables, registry, table::Table},
+    ddl::{call::call, guard::rights, plan::Plan, syntax},
     error::{Error, OrRaise},
     pg::{catalog, inval, locks, partition, privilege, tree::Tree, xact},
     rollup::restored,

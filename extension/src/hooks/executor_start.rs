@@ -10,9 +10,11 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{real_tables, registry},
-    ddl::{current_catalogs, dump_reads, list_partitions, new_tables, real_tables::settle, restore_labels},
+    catalog_queries::current_catalogs,
+    ddl::{create_table::new_tables, guard::list_partitions, lake_changes::settle},
     delta::{bulk, heap_part, shmem, stand_ins},
     deparse::table_rows,
+    dump::{dump_reads, restore_labels},
     engine::{session, version::Version},
     error::OrRaise,
     pg::{executor, gate, handles::Snapshot, locks, tree::Tree, triggers, xact},

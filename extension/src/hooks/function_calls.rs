@@ -7,7 +7,7 @@ use pgrx::{
 
 use super::inspection;
 use crate::{
-    ddl::shown_sizes,
+    catalog_queries::shown_sizes,
     pg::{catalog, compiled, config, deadline::calls, own_code, simplified, switch},
 };
 

@@ -5,7 +5,11 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::{installation, real_tables::may_be_open, stable_names},
-    ddl::{guard, hidden_names, indexes, leftover_names, real_tables, rights, time_columns, types},
+    ddl::{
+        alter_type,
+        guard::{self, registered_names, rights, search_path, time_columns},
+        lake_changes::{self, indexes},
+    },
     delta::bulk,
     pg::{compiled, deadline::calls, gate, held_names, inval, session_locks, simplified, switch, user_code},
     rollup,
@@ -41,14 +45,14 @@ unsafe extern "C-unwind" fn object_access(
         } else if access == pg_sys::ObjectAccessType::OAT_NAMESPACE_SEARCH {
             let search = argument.cast::<pg_sys::ObjectAccessNamespaceSearch>();
             // The schema of a qualified name is checked with the flag set.
-            if !(*search).ereport_on_violation && hidden_names::is_left_out(object) {
+            if !(*search).ereport_on_violation && search_path::is_left_out(object) {
                 (*search).result = false;
             }
         } else if access == pg_sys::ObjectAccessType::OAT_TRUNCATE {
             rollup::writes::note_truncation(object);
             bulk::discard(object);
         } else if class == pg_sys::RelationRelationId && sub_object != 0 {
-            types::column_changed(object);
+            alter_type::column_changed(object);
             if access == pg_sys::ObjectAccessType::OAT_DROP {
                 time_columns::column_dropped(object, sub_object);
             }
@@ -64,13 +68,13 @@ unsafe extern "C-unwind" fn object_access(
             rights::object_stored(access, class, object, sub_object);
         }
         if is_stored && class == pg_sys::RelationRelationId && sub_object == 0 {
-            leftover_names::relation_stored(object);
+            registered_names::relation_stored(object);
         } else if is_stored && stable_names::is_code(class) {
             stable_names::code_stored(access, class, object);
         }
         // CASCADE can drop a column of a table that nothing has opened yet.
         if class == pg_sys::RelationRelationId && (sub_object != 0 || may_be_open()) {
-            real_tables::object_accessed(access, object, sub_object);
+            lake_changes::object_accessed(access, object, sub_object);
         }
         if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE && user_code::is_refused() {
             user_code::before_call(object);

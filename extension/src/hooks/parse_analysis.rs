@@ -3,8 +3,9 @@
 use pgrx::pg_sys;
 
 use crate::{
-    ddl::{dump_catalogs, hidden_names, views},
+    ddl::guard::{search_path, views},
     delta::heap_part,
+    dump::dump_catalogs,
     pg::{gate, tree::Tree, triggers},
     pushdown::raw_calls::values,
     rollup,
@@ -23,7 +24,7 @@ unsafe extern "C-unwind" fn analyzed(
             previous(pstate, query, jumble);
         }
         let query = Tree::new(query);
-        hidden_names::refuse(pstate, query);
+        search_path::refuse(pstate, query);
         values::after_analysis(pstate, query);
         if heap_part::is_in_dump() {
             dump_catalogs::analyzed(pstate, query);

@@ -11,9 +11,9 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{installation, real_tables},
-    ddl::dump_reads,
     delta::heap_part,
     deparse::{heap, time_travel},
+    dump::dump_reads,
     pg::{
         compat, gate, planner, switch,
         tree::{Params, Tree},

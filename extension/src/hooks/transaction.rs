@@ -9,8 +9,14 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{lake, stable_names, table_changes},
-    ddl::{current_catalogs, dump_catalogs, indexes, real_tables, rights, spock, storage_exchange},
+    catalog_queries::current_catalogs,
+    ddl::{
+        guard::{rights, storage_exchange},
+        lake_changes::{self, indexes},
+        replication::spock,
+    },
     delta::{self, bulk, commit_wait},
+    dump::dump_catalogs,
     engine::{rowid, session},
     error::{OrRaise, Result},
     mesh,
@@ -68,7 +74,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
 /// Applies the changes that no utility statement has completed, such as the TRUNCATE of a subscription.
 fn settle_real_tables() {
     if table_changes::position() > 0 {
-        real_tables::settle(0);
+        lake_changes::settle(0);
     }
 }
 

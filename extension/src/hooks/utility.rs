@@ -1,14 +1,22 @@
 //! The `ProcessUtility` hook, which runs the DDL handlers before and after a utility statement.
 
+mod dispatch;
+
 use pgrx::pg_sys;
 
 use crate::{
     catalog::{registry, table_changes},
     ddl::{
-        dispatch, files, hidden_names, indexes, part_access, real_tables, reassign, restore, restore_labels, rights,
-        spock, targets, time_travel_grants,
+        copy::files,
+        drops::time_travel_grants,
+        guard::{rights, search_path},
+        lake_changes::{self, indexes},
+        part_access,
+        replication::{reassign_owned, spock},
+        restore_session, targets,
     },
     delta::{heap_part, tokens},
+    dump::restore_labels,
     pg::{
         gate, session_locks,
         switch::{self, Switch},
@@ -86,7 +94,7 @@ unsafe extern "C-unwind" fn process_utility(
             }
             // A subcommand leaves its changes of real tables to the statement that it is part of.
             if table_changes::position() > position && !is_step {
-                real_tables::settle(position);
+                lake_changes::settle(position);
             }
         };
         let stays_here = if is_step { spock::Reason::None } else { spock::reason(utility) };
@@ -102,7 +110,7 @@ unsafe extern "C-unwind" fn process_utility(
             paused.into_iter().for_each(|paused| spock::resume(paused));
         };
         if is_load {
-            table::access::statement::begin_load(statement as usize, restore::loads_rows());
+            table::access::statement::begin_load(statement as usize, restore_session::loads_rows());
         }
         let redirected = plan.as_ref().map_or(utility, |plan| plan.utility());
         let may_change_access = part_access::may_apply(redirected);
@@ -114,7 +122,7 @@ unsafe extern "C-unwind" fn process_utility(
                 heap_part::join_parts();
             }
             if !is_step {
-                hidden_names::refuse_definition(Tree::new(statement), query_string);
+                search_path::refuse_definition(Tree::new(statement), query_string);
             }
             settle();
             if may_change_access {
@@ -122,7 +130,7 @@ unsafe extern "C-unwind" fn process_utility(
             }
             match redirected.tag() {
                 pg_sys::NodeTag::T_DropOwnedStmt => time_travel_grants::after(redirected),
-                pg_sys::NodeTag::T_ReassignOwnedStmt => reassign::after(),
+                pg_sys::NodeTag::T_ReassignOwnedStmt => reassign_owned::after(),
                 pg_sys::NodeTag::T_DiscardStmt if discards_all(redirected) => session_locks::forget(),
                 _ => {}
             }

@@ -6,7 +6,7 @@ use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, iter::SetOfIterator, pg_extern, spi};
 
 use crate::{
-    ddl::dump_catalogs,
+    dump::dump_catalogs,
     error::{Error, OrRaise},
     pg::config,
 };
@@ -28,7 +28,7 @@ fn _row_batches(foreign_table: String) -> SetOfIterator<'static, Vec<String>> {
     let query = format!("SELECT ROW(t.*)::pg_catalog.text FROM coldfront_cold.{} AS t", quote::ident(&foreign_table));
     let open = || Spi::connect(|client| client.open_cursor(&query, &[]).detach_into_name());
     let (mut cursor, mut fetched) = (
-        Some(config::with_all_relation_kinds(|| crate::ddl::dump_reads::with_own_cursor(open))),
+        Some(config::with_all_relation_kinds(|| crate::dump::dump_reads::with_own_cursor(open))),
         VecDeque::<String>::new(),
     );
     SetOfIterator::new(std::iter::from_fn(move || {

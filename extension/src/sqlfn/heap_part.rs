@@ -7,7 +7,7 @@ use crate::{
         real_tables,
         table_changes::{self, Change},
     },
-    ddl::{guard, real_constraints},
+    ddl::{guard, lake_changes::cold_constraints},
     delta::{heap_drain, heap_part},
     error::{Error, OrRaise},
     pg::{catalog, gate, internals, locks, privilege},
@@ -45,7 +45,7 @@ fn _heap_part_rows(
 #[pg_extern]
 fn _has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
     lock(table);
-    real_constraints::has_duplicates(table, index)
+    cold_constraints::has_duplicates(table, index)
 }
 
 /// Removes rows from the heap part without firing triggers.

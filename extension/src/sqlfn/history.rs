@@ -10,7 +10,7 @@ use pgrx::{JsonB, Spi, datum::TimestampWithTimeZone, iter::SetOfIterator, pg_ext
 
 use crate::{
     catalog::{real_tables, table::Table, time_travel_grants},
-    ddl,
+    ddl::lake_changes::cold_constraints,
     delta::{self, backlog, bulk::consumers},
     deparse::time_travel,
     engine::{history, session, transaction::Write, write},
@@ -118,7 +118,7 @@ fn _rollback_table(
     }
     if real_tables::is_real_table(view) {
         xact::see_last_command();
-        xact::with_snapshot(|| ddl::real_constraints::check_keys(view));
+        xact::with_snapshot(|| cold_constraints::check_keys(view));
     }
     JsonB(state_json)
 }

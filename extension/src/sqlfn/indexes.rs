@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::{
     catalog::registry::parse_table_ref,
-    ddl::real_constraints,
+    ddl::lake_changes::cold_constraints,
     error::{Error, OrRaise, Result},
     pg::{
         catalog,
@@ -74,7 +74,7 @@ fn _verify_index(index: Oid) {
 fn verify(index: Oid) {
     if let Some(table) = IndexedTable::of_index(index).or_raise() {
         table.variants(index).try_for_each(|variant| table.verify(variant)).or_raise();
-        if real_constraints::has_duplicates(table_of(index), index) {
+        if cold_constraints::has_duplicates(table_of(index), index) {
             let hint = "Another program may have added rows. Find them with GROUP BY on the key, and delete them.";
             Error::refused("23505", "coldfront: the table has rows that violate the index".to_owned(), hint).raise();
         }

@@ -7,8 +7,8 @@ use pgrx::{Spi, pg_extern, pg_sys};
 use super::tier_changes::require_ownership;
 use crate::{
     catalog::table::Table,
-    ddl::dump_start,
     delta::{bulk, layout, of, search},
+    dump::dump_start,
     error::Error,
     gucs, mesh,
     pg::{catalog, config, lock_queue::Blocker, locks, xact},

@@ -1,4 +1,4 @@
-//! The values that applications read in `pg_class` and `pg_stats`. See `ddl::shown_catalogs`.
+//! The values that applications read in `pg_class` and `pg_stats`. See `catalog_queries::shown_catalogs`.
 //!
 //! Like a query of the catalog itself, these functions wait for no lock on a table, and do not contact the engine. Only a size
 //! needs the lock that PostgreSQL takes for it.
@@ -11,7 +11,7 @@ use pgrx::{
 
 use crate::{
     catalog::{lake_row_count, real_tables::is_real_table, table::Table},
-    ddl::shown_sizes::SIZE_FUNCTIONS,
+    catalog_queries::shown_sizes::SIZE_FUNCTIONS,
     delta::shmem,
     engine::session,
     error::Error,

@@ -18,7 +18,7 @@ use pgrx::{
 
 use super::{
     attempt::{Steps, interruptible},
-    drains, maintenance, marks, metrics, standby_indexes, statistics, status, succession, unused, verification,
+    drains, maintenance, marks, metrics, restarts, standby_indexes, statistics, status, unused, verification,
 };
 use crate::{
     gucs::maintenance::{is_enabled, leaves_marks, mark_period, naptime},
@@ -84,12 +84,12 @@ pub static MARKS: Job = Job {
     ..job("marks", Work::Yielding(marks::run, STEP_TIMEOUT), &[(c"lock_timeout", c"10s")])
 };
 
-static ALL: [&Job; succession::JOB_COUNT] =
+static ALL: [&Job; restarts::JOB_COUNT] =
     [&DRAIN, &MAINTENANCE, &STATISTICS, &VERIFICATION, &INDEXES, &METRICS, &STATUS, &MARKS];
 
 thread_local! {
     /// Since when each job of this launcher has found no free worker slot.
-    static WAITS: RefCell<[Option<Instant>; succession::JOB_COUNT]> = const { RefCell::new([None; succession::JOB_COUNT]) };
+    static WAITS: RefCell<[Option<Instant>; restarts::JOB_COUNT]> = const { RefCell::new([None; restarts::JOB_COUNT]) };
 }
 
 impl Job {
@@ -132,7 +132,7 @@ pub fn start_worker(job: &str, function: &str, database: pg_sys::Oid) -> Option<
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_job_main(database: pg_sys::Datum) {
     let job = ALL.iter().find(|job| job.name == BackgroundWorker::get_extra()).expect("the launcher has named a job");
-    succession::inherit(job.number(), (database.value() as u32).into());
+    restarts::inherit(job.number(), (database.value() as u32).into());
     BackgroundWorker::attach_signal_handlers(
         SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM | SignalWakeFlags::SIGCHLD,
     );

@@ -6,7 +6,7 @@ use pgrx::{PGRXSharedMemory, PgAtomic};
 
 use super::{
     jobs::{self, Job},
-    succession::JOB_COUNT,
+    restarts::JOB_COUNT,
 };
 use crate::pg::deadline::record::now_ms;
 

@@ -26,7 +26,7 @@ struct Notes([AtomicU64; JOB_COUNT]);
 unsafe impl PGRXSharedMemory for Notes {}
 
 // SAFETY: no other shared memory object has this name.
-static NOTES: PgAtomic<Notes> = unsafe { PgAtomic::new(c"coldfront succession") };
+static NOTES: PgAtomic<Notes> = unsafe { PgAtomic::new(c"coldfront restarts") };
 
 thread_local! {
     static OWN_JOB: Cell<usize> = const { Cell::new(0) };

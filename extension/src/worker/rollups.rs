@@ -7,7 +7,7 @@ use pgrx::{JsonB, Spi, bgworkers::BackgroundWorker, pg_sys::Oid};
 
 use super::{
     attempt::{interruptible, try_transaction, try_unless_in_the_way},
-    succession,
+    restarts,
 };
 use crate::{
     error::OrRaise,
@@ -33,14 +33,14 @@ fn refresh_each() -> Result<bool, String> {
         Ok(registry::table().map(|_| chains.iter().map(|chain| registry::last(chain).view).collect::<Vec<Oid>>()))
     })?;
     let Some(views) = views else { return Ok(true) };
-    let (fatal, remaining) = match succession::resume(&views) {
+    let (fatal, remaining) = match restarts::resume(&views) {
         // The predecessor has not ended, but stepped aside.
         (Some(view), _) if !(locks::try_session(turn_key(view)) && locks::release_session(turn_key(view))) => {
             (None, &*views)
         }
         resumed => resumed,
     };
-    fatal.map_or(Ok(()), |view| record(view, Some(succession::CAUSE.to_owned())))?;
+    fatal.map_or(Ok(()), |view| record(view, Some(restarts::CAUSE.to_owned())))?;
     for &view in remaining.iter().filter(|view| locks::try_session(turn_key(**view))) {
         let (began, mut next) = (Instant::now(), Ok(Some(HIGHEST)));
         while let Ok(Some(highest)) = next
@@ -60,7 +60,7 @@ fn refresh_each() -> Result<bool, String> {
                 Ok(watch::counting_all_time(|| refresh::step(view, highest)).or_raise())
             };
             let step = || try_unless_in_the_way(ExclusiveLocks, work).unwrap_or(Ok(None));
-            next = succession::during(view, || timeout::enforce(gucs::maintenance::rollup_timeout_ms(), step));
+            next = restarts::during(view, || timeout::enforce(gucs::maintenance::rollup_timeout_ms(), step));
         }
         if try_transaction(|| Ok(locks::is_database_locked()))? {
             return Ok(false);

@@ -7,7 +7,7 @@ use pgrx::{
     pg_sys::Oid,
 };
 
-use super::{databases, jobs::Job, long_pass, overdue, succession, unused};
+use super::{databases, jobs::Job, long_pass, overdue, restarts, unused};
 use crate::catalog::relocation::is_running;
 
 /// Most workers find nothing to do, and end within this time. Only few of those may run at once, so that parallel queries
@@ -58,7 +58,7 @@ impl Round {
             self.remaining.push(self.visited);
         }
         if self.worker.take_if(|worker| !worker.is_running()).is_some() {
-            self.remaining.extend(succession::unfinished_database(self.job.number()));
+            self.remaining.extend(restarts::unfinished_database(self.job.number()));
         }
         if !(self.job.is_enabled)() || (self.worker.is_none() && self.remaining.is_empty()) {
             overdue::note_on_time(self.job);

@@ -12,7 +12,7 @@ use pgrx::{
 
 use super::{
     attempt::{Steps, attempt},
-    succession,
+    restarts,
 };
 use crate::{
     catalog::installation,
@@ -29,8 +29,8 @@ pub fn run(steps: Steps) {
         false => postpone_analysis(relation, cause),
     };
     let candidates = [&analyzed[..], &keyed].concat();
-    let (fatal, remaining) = succession::resume(&candidates);
-    fatal.into_iter().for_each(|relation| postpone(relation, succession::CAUSE, Duration::ZERO));
+    let (fatal, remaining) = restarts::resume(&candidates);
+    fatal.into_iter().for_each(|relation| postpone(relation, restarts::CAUSE, Duration::ZERO));
     for &relation in remaining {
         let work = || match keyed.contains(&relation) {
             true => Spi::connect(|client| {
@@ -39,7 +39,7 @@ pub fn run(steps: Steps) {
             false => Spi::run_with_args("SELECT coldfront._analyze_if_due($1)", &[relation.into()]),
         };
         let began = Instant::now();
-        if let Some(Err(cause)) = succession::during(relation, || steps.run(work)) {
+        if let Some(Err(cause)) = restarts::during(relation, || steps.run(work)) {
             postpone(relation, &cause, began.elapsed());
         }
     }

@@ -6,7 +6,7 @@ from . import pages
 from .product import ROOT, Product
 
 # Each module, with a pattern for the places where its code names options.
-PARSERS = {"extension/src/ddl/layout.rs": r'"\w+" if is_plain', "extension/src/ddl/files/create.rs": r"const (?:SOURCES|FILE_OPTIONS): [^=]*=[^;]*"}
+PARSERS = {"extension/src/ddl/layout.rs": r'"\w+" if is_plain', "extension/src/ddl/copy/files/create.rs": r"const (?:SOURCES|FILE_OPTIONS): [^=]*=[^;]*"}
 
 
 def blocks(_product: Product) -> dict[str, str]:

@@ -1,6 +1,6 @@
 -- The names of archived partitions. The archiver drops a partition once its rows are cold, so a statement that removes
 -- it by its name would not reach them, and neither would a pattern of pg_dump. These functions refuse both. See
--- extension/src/ddl/archived_names.rs.
+-- extension/src/ddl/drops/archived_names.rs.
 
 CREATE OR REPLACE FUNCTION coldfront._archived_partitions(p_list jsonb)
     RETURNS TABLE (schema name, name name, lower_bound text, upper_bound text, branch text)

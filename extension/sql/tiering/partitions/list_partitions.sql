@@ -1,6 +1,6 @@
 -- The list partitions, or branches, of a table that is tiered by partitions belong to its hot table, and lack their
 -- cold rows. So does a range partition that was created below the cutoff, and a DEFAULT partition. These functions
--- refuse what would miss those rows. See extension/src/ddl/list_partitions.rs.
+-- refuse what would miss those rows. See extension/src/ddl/guard/list_partitions.rs.
 
 -- Returns the condition on the list key that selects the rows of a branch, or NULL for any other relation.
 CREATE OR REPLACE FUNCTION coldfront._branch_rows(p_branch regclass) RETURNS text

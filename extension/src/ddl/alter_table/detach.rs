@@ -3,9 +3,9 @@
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::{dependencies, syntax};
 use crate::{
     catalog::real_tables,
+    ddl::{dependencies, syntax},
     pg::{catalog, handles::OpenRel, locks, partition, privilege, tree::Tree, xact},
 };
 

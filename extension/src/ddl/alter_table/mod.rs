@@ -1,5 +1,10 @@
 //! Adjusts the statements that create or change real tables before PostgreSQL runs them.
 
+mod detach;
+pub mod new_constraints;
+pub mod owner;
+pub mod rename;
+mod unlogged;
 mod updated_cold_rows;
 mod virtual_columns;
 
@@ -7,16 +12,18 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
 
 use super::{
+    affected_tables,
+    alter_type::enum_labels,
     call::call,
-    detach, drops, enum_labels, guard,
+    create_table::new_tables::OPTIONS,
+    drops, guard,
+    lake_changes::{
+        cold_constraints::{has_invalid_index, is_being_restored},
+        require_shared_rows,
+    },
     layout::Layout,
-    new_constraints,
-    new_tables::OPTIONS,
     plan::Plan,
-    real_constraints::{has_invalid_index, is_being_restored},
-    real_parts,
-    real_tables::require_shared_rows,
-    restore, syntax, unlogged,
+    restore_session, syntax,
 };
 use crate::{
     catalog::{
@@ -97,7 +104,7 @@ pub fn handle(plan: &mut Plan) {
         Tag::T_AlterEnumStmt => enum_labels::prepare(statement.expect_kind()),
         Tag::T_CreateTrigStmt => refuse_repack(statement.expect_kind()),
         Tag::T_CopyStmt if table::is_loading_dump() => refuse_partial_restore(statement.expect_kind()),
-        Tag::T_TruncateStmt if restore::is_restoring() => skip_truncate_of_restore(plan),
+        Tag::T_TruncateStmt if restore_session::is_restoring() => skip_truncate_of_restore(plan),
         _ => {}
     }
 }
@@ -115,7 +122,9 @@ fn can_build_concurrently() -> bool {
 fn settle_bulk_writes(range: Option<Tree<pg_sys::RangeVar>>) {
     let table = if bulk::has_pending() { syntax::resolve(range) } else { return };
     if matches!(catalog::relation_kind(table), b'r' | b'p') {
-        for delta in real_parts::of(table, pg_sys::NoLock).filter_map(Table::foreign_table_of).filter_map(delta::of) {
+        for delta in
+            affected_tables::of(table, pg_sys::NoLock).filter_map(Table::foreign_table_of).filter_map(delta::of)
+        {
             xact::with_snapshot(|| bulk::settle(delta)).or_raise();
         }
     }
@@ -124,7 +133,7 @@ fn settle_bulk_writes(range: Option<Tree<pg_sys::RangeVar>>) {
 fn before_alter(plan: &mut Plan) {
     let original = plan.utility().expect_kind::<pg_sys::AlterTableStmt>();
     let table = owned(original.relation());
-    if restore::is_restoring() {
+    if restore_session::is_restoring() {
         skip_validation(plan, syntax::resolve(original.relation()));
     }
     OPTIONS.take();
@@ -205,7 +214,7 @@ fn prepare_type_changes(plan: &mut Plan) {
         return;
     }
     let table = syntax::resolve(original.relation());
-    if real_parts::is_own_table(table) && real_parts::of(table, pg_sys::NoLock).next().is_some() {
+    if affected_tables::is_own_table(table) && affected_tables::of(table, pg_sys::NoLock).next().is_some() {
         locks::relation_xact(table);
         let alter = plan.edit::<pg_sys::AlterTableStmt>();
         // The other commands may fill or validate rows during the same scan.
@@ -225,7 +234,7 @@ fn prepare_type_changes(plan: &mut Plan) {
             Some(Effect::Converts) => Change::Retyped,
             _ => return,
         };
-        real_parts::of(table, pg_sys::AccessExclusiveLock)
+        affected_tables::of(table, pg_sys::AccessExclusiveLock)
             .filter(|part| !has_invalid_index(*part))
             .for_each(|part| table_changes::note(part, change.clone()));
     }
@@ -260,7 +269,8 @@ fn prepare_type_change(table: pg_sys::Oid, command: Tree<pg_sys::AlterTableCmd>)
         Some(true) => return Effect::Other,
         Some(false) => {}
     }
-    real_parts::of(table, pg_sys::AccessExclusiveLock).for_each(|part| table_changes::note(part, Change::Converted));
+    affected_tables::of(table, pg_sys::AccessExclusiveLock)
+        .for_each(|part| table_changes::note(part, Change::Converted));
     // Unless PostgreSQL rewrites the table, the cold rows get the assignment cast. COALESCE makes it rewrite for any
     // other conversion. It would turn a literal into a text, but a literal causes a rewrite anyway.
     // SAFETY: each array has one type.
@@ -299,7 +309,7 @@ fn skip_validation<'a>(plan: &mut Plan<'a>, table: pg_sys::Oid) {
                 && [table, syntax::resolve(constraint.pktable())]
                     .into_iter()
                     .filter(|side| *side != pg_sys::InvalidOid)
-                    .any(|side| real_parts::of(side, pg_sys::NoLock).any(is_being_restored))
+                    .any(|side| affected_tables::of(side, pg_sys::NoLock).any(is_being_restored))
         })
     };
     if foreign_keys(plan.utility().expect_kind()).next().is_some() {

@@ -2,9 +2,9 @@
 
 use pgrx::pg_sys::{self, AlterTableType as At, ConstrType};
 
-use super::{real_parts, syntax};
 use crate::{
     catalog::real_tables,
+    ddl::{affected_tables, syntax},
     pg::{catalog, locks, tree::Tree},
     table::validation::new_constraints::Verification,
 };
@@ -19,7 +19,7 @@ enum Need {
 }
 
 /// Takes the locks that the statement would take, because the constraints must not change before it runs.
-pub(super) fn prepare(alter: Tree<pg_sys::AlterTableStmt>) -> Option<Verification> {
+pub fn prepare(alter: Tree<pg_sys::AlterTableStmt>) -> Option<Verification> {
     if alter.cmds().iter().map(need_of_command).max() != Some(Need::Violations) {
         return None;
     }
@@ -29,7 +29,7 @@ pub(super) fn prepare(alter: Tree<pg_sys::AlterTableStmt>) -> Option<Verificatio
         let parts = if is_recursive { catalog::with_descendants(table, lock) } else { vec![table] };
         parts.into_iter().filter(|part| real_tables::is_real_table(*part))
     };
-    let is_affected = real_parts::is_own_table(table) && affected_parts(pg_sys::NoLock).next().is_some();
+    let is_affected = affected_tables::is_own_table(table) && affected_parts(pg_sys::NoLock).next().is_some();
     is_affected.then(|| {
         locks::relation_xact(table);
         Verification::begin(affected_parts(pg_sys::AccessExclusiveLock))

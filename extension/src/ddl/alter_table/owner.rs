@@ -2,8 +2,11 @@
 
 use pgrx::pg_sys;
 
-use super::{call::call, held, syntax};
-use crate::{catalog::table::Table, pg::tree::Tree};
+use crate::{
+    catalog::table::Table,
+    ddl::{call::call, name_locks, syntax},
+    pg::tree::Tree,
+};
 
 /// A part of a registered relation that is getting a new owner.
 pub struct NewOwner {
@@ -19,7 +22,7 @@ impl NewOwner {
 
     /// Gives the other parts the same owner.
     pub fn propagate(&self) {
-        let Some(entry) = held::table(self.relation, pg_sys::AccessExclusiveLock) else { return };
+        let Some(entry) = name_locks::table(self.relation, pg_sys::AccessExclusiveLock) else { return };
         let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
         call::<()>(self.relation, "SELECT coldfront._mirror_owner($2, $3, $1::pg_catalog.regclass)", &names);
     }

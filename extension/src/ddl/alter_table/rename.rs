@@ -4,13 +4,15 @@
 use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
 
-use super::{
-    dependencies::Object,
-    dropped_names, guard, held, leftover_names, syntax,
-    tier_roles::{self, Role},
-};
 use crate::{
     catalog::{installation, registry, stable_names, table::Table},
+    ddl::{
+        dependencies::Object,
+        drops::dropped_names,
+        guard::{self, registered_names},
+        name_locks, syntax,
+        tier_roles::{self, Role},
+    },
     error::{Error, OrRaise},
     pg::{catalog, gate, held_names, privilege, syscache, tree::Tree},
 };
@@ -74,7 +76,7 @@ fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
     if Table::find(relation).is_none() && !dropped_names::may_have_lifecycle(relation) {
         return None;
     }
-    let entry = held::table(relation, pg_sys::AccessExclusiveLock);
+    let entry = name_locks::table(relation, pg_sys::AccessExclusiveLock);
     if let Some((entry, role @ (Role::Hot | Role::Cold))) = tier_roles::role(relation) {
         return Some(Pending::Tier { relation, whole: entry.view(), role });
     }
@@ -106,19 +108,19 @@ pub fn propagate(pending: &Pending) {
             if catalog::schema_of(*relation) != former.schema {
                 tiers.iter().for_each(|tier| move_tier(*tier, &schema));
             }
-            (include_str!("../../sql/query/registry_rename.sql"), old_and_new_names(*relation, former), Some(schema))
+            (include_str!("../../../sql/query/registry_rename.sql"), old_and_new_names(*relation, former), Some(schema))
         }
         Pending::Tier { relation, whole, role } => return record_tier(*relation, *whole, *role),
         Pending::Unregistered { relation, former } => {
-            (include_str!("../../sql/query/lifecycle_rename.sql"), old_and_new_names(*relation, former), None)
+            (include_str!("../../../sql/query/lifecycle_rename.sql"), old_and_new_names(*relation, former), None)
         }
         Pending::Column { relation, old, new } => return record_column(*relation, old, new),
         Pending::Schema { old, new } => {
             held_names::release_schema(new);
             stable_names::schema_renamed(new).or_raise();
-            leftover_names::schema_renamed(new);
+            registered_names::schema_renamed(new);
             let names = vec![old.clone(), new.clone()];
-            (include_str!("../../sql/query/registry_rename_schema.sql"), names, Some(new.clone()))
+            (include_str!("../../../sql/query/registry_rename_schema.sql"), names, Some(new.clone()))
         }
     };
     let arguments: Vec<_> = names.into_iter().map(Into::into).collect();
@@ -145,10 +147,10 @@ fn record_column(relation: pg_sys::Oid, old: &str, new: &str) {
         if installation::check_version().is_err() {
             return;
         }
-        held::lock(table, pg_sys::AccessShareLock);
+        name_locks::lock(table, pg_sys::AccessShareLock);
         let (schema, name) = catalog::schema_and_name(table);
         let names = [schema.as_str(), name.as_str(), old, new].map(Into::into);
-        let run = || Spi::run_with_args(include_str!("../../sql/query/lifecycle_rename_column.sql"), &names);
+        let run = || Spi::run_with_args(include_str!("../../../sql/query/lifecycle_rename_column.sql"), &names);
         guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(failed).or_raise();
     }
 }
@@ -163,7 +165,7 @@ fn typed_tables(composite: pg_sys::Oid) -> Vec<pg_sys::Oid> {
 
 /// Records the new name of a hot table. Both tiers must stay in the schema of their table.
 fn record_tier(relation: pg_sys::Oid, whole: pg_sys::Oid, role: Role) {
-    let Some(entry) = held::table(whole, pg_sys::AccessShareLock) else { return };
+    let Some(entry) = name_locks::table(whole, pg_sys::AccessShareLock) else { return };
     let (schema, name) = catalog::schema_and_name(relation);
     if schema != entry.schema {
         tier_roles::refuse_for_part("move only", relation, &entry);
@@ -172,12 +174,12 @@ fn record_tier(relation: pg_sys::Oid, whole: pg_sys::Oid, role: Role) {
         return;
     }
     let names = [entry.schema.as_str().into(), entry.table.as_str().into(), name.into()];
-    let query = include_str!("../../sql/query/registry_rename_hot.sql");
+    let query = include_str!("../../../sql/query/registry_rename_hot.sql");
     privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names)).map_err(failed).or_raise();
 }
 
 fn move_tier(tier: pg_sys::Oid, schema: &str) {
-    held::lock(tier, pg_sys::AccessExclusiveLock);
+    name_locks::lock(tier, pg_sys::AccessExclusiveLock);
     let (former, name) = catalog::schema_and_name(tier);
     let statement =
         format!("ALTER TABLE {}.{} SET SCHEMA {}", quote::ident(&former), quote::ident(&name), quote::ident(schema));

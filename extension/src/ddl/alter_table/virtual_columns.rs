@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::table::Table,
-    ddl::column_defaults::ColdSize,
+    ddl::lake_changes::column_defaults::ColdSize,
     error::rewrite_notice,
     gucs, mesh,
     pg::{catalog, compat, tree::Tree},

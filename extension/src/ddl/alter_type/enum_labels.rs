@@ -8,12 +8,12 @@ use std::ffi::CStr;
 use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
-use super::{call::call, indexes, new_tables::is_new, types};
 use crate::{
     catalog::{
         installation, registry, table,
         table_changes::{self, Change},
     },
+    ddl::{alter_type, call::call, create_table::new_tables::is_new, lake_changes::indexes},
     delta::{count_heap_part, stale_snapshot},
     engine::session,
     error::{Error, OrRaise, rewrite_notice},
@@ -33,7 +33,7 @@ struct Table {
 /// Rewrites the cold rows for a statement that is about to run.
 pub fn prepare(statement: Tree<pg_sys::AlterEnumStmt>) {
     let Some(old) = statement.old_val().filter(|_| !xact::is_read_only() && registry::exists()) else { return };
-    let (enumeration, new) = (types::named_type(statement.type_name()), statement.new_val());
+    let (enumeration, new) = (alter_type::named_type(statement.type_name()), statement.new_val());
     let is_owner = privilege::owns(pg_sys::TypeRelationId, enumeration, privilege::current_user());
     if !is_owner || syscache::read(enumeration, |ty: &pg_sys::FormData_pg_type| ty.typtype as u8) != Some(b'e') {
         return;
@@ -80,7 +80,7 @@ fn lock_tables(enumeration: pg_sys::Oid) -> Vec<Table> {
 
 fn tables_using(enumeration: pg_sys::Oid) -> Vec<Table> {
     let mut tables = Vec::<Table>::new();
-    for types::Column { entry, name, is_nested } in types::current_columns_of(enumeration) {
+    for alter_type::Column { entry, name, is_nested } in alter_type::current_columns_of(enumeration) {
         installation::check_version().or_raise();
         // The other servers of a mesh have types of their own, which would keep the old label.
         let Some(oid) = table::Table::real_table_of(entry.cold()).filter(|_| !mesh::is_member()) else {

@@ -1,5 +1,7 @@
 //! ALTER DOMAIN and ALTER TYPE for types that cold tables use. PostgreSQL considers only tables that it stores itself.
 
+pub mod enum_labels;
+
 use std::ptr::null_mut;
 
 use coldfront_core::{quote, sqlstate};
@@ -26,7 +28,7 @@ use crate::{
 /// Number of values fetched at a time during validation.
 const FETCH_ROWS: i64 = 1_000;
 
-const COLUMNS_OF_TYPE: &str = include_str!("../../sql/query/column_of_type.sql");
+const COLUMNS_OF_TYPE: &str = include_str!("../../../sql/query/column_of_type.sql");
 
 /// A column of a cold table that holds values of a type.
 pub(super) struct Column {
@@ -155,7 +157,9 @@ pub(super) fn named_type(names: List<pg_sys::String>) -> pg_sys::Oid {
 }
 
 fn constraints_of(domain: pg_sys::Oid) -> Vec<Constraint> {
-    select(include_str!("../../sql/query/domain_constraints.sql"), domain, |row| Ok(row.get(1)?.zip(Some(row.get(2)?))))
+    select(include_str!("../../../sql/query/domain_constraints.sql"), domain, |row| {
+        Ok(row.get(1)?.zip(Some(row.get(2)?)))
+    })
 }
 
 fn columns_of(type_oid: pg_sys::Oid) -> Vec<Column> {

@@ -1,6 +1,8 @@
 //! Rewrites COPY TO of a read-only or a tiered table to use a query, because PostgreSQL copies neither a view nor a
 //! partitioned table.
 
+pub mod files;
+
 use std::ffi::CString;
 
 use coldfront_core::quote;
@@ -50,7 +52,7 @@ fn default_columns(relation: pg_sys::Oid) -> Vec<String> {
 }
 
 /// Replaces the relation of a COPY TO with a query. The statement must come from [`Plan::edit`].
-pub(super) fn use_query(copy: Tree<pg_sys::CopyStmt>, query: &str) {
+pub fn use_query(copy: Tree<pg_sys::CopyStmt>, query: &str) {
     let query = syntax::parse(copy, query).at(0).stmt();
     // SAFETY: the raw query is allocated beside the copied statement, which then needs no relation.
     unsafe {

@@ -5,9 +5,14 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{guard, held, plan::Plan, syntax, views::registered};
 use crate::{
     catalog::{installation, stable_names, table::Table},
+    ddl::{
+        guard::{self, views::registered},
+        name_locks,
+        plan::Plan,
+        syntax,
+    },
     error::{Error, OrRaise},
     pg::{
         catalog, gate, privilege,
@@ -23,7 +28,7 @@ pub fn handle(plan: &mut Plan) {
     plan.statement = plan.statement.copy();
     for (like, found) in cold_clauses(plan.utility()) {
         let relation = found.view();
-        let Some(entry) = held::table(relation, pg_sys::AccessShareLock) else { continue };
+        let Some(entry) = name_locks::table(relation, pg_sys::AccessShareLock) else { continue };
         privilege::require(relation, pg_sys::ACL_SELECT);
         entry.require_converted().or_raise();
         let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
@@ -47,7 +52,7 @@ fn cold_clauses(statement: Tree) -> impl Iterator<Item = (Tree<pg_sys::TableLike
 fn source(range: Tree<pg_sys::RangeVar>) -> Option<Table> {
     let (view, relation) = (registered(range), syntax::resolve(range));
     let has_unchecked_keys =
-        || Spi::get_one_with_args(include_str!("../../sql/query/has_unchecked_keys.sql"), &[relation.into()]);
+        || Spi::get_one_with_args(include_str!("../../../sql/query/has_unchecked_keys.sql"), &[relation.into()]);
     view.or_else(|| {
         Table::find_as(relation, b"r").filter(|entry| !entry.has_hot_table() && has_unchecked_keys() == Ok(Some(true)))
     })

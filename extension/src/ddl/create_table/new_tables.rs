@@ -12,7 +12,7 @@ use crate::{
 
 thread_local! {
     /// The options of the real table that the running statement creates next.
-    pub(super) static OPTIONS: RefCell<Option<Options>> = RefCell::default();
+    pub static OPTIONS: RefCell<Option<Options>> = RefCell::default();
 }
 
 pub fn take_options() -> Options {
@@ -24,7 +24,7 @@ pub fn is_creating() -> bool {
     OPTIONS.with_borrow(Option::is_some)
 }
 
-pub(super) fn is_new(table: pg_sys::Oid) -> bool {
+pub fn is_new(table: pg_sys::Oid) -> bool {
     let cold = Table::foreign_table_of(table).map(catalog::cold_table);
     cold.is_none_or(|cold| session::with(|s| s.txn.has_created(&cold.table)))
 }

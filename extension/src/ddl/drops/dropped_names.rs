@@ -16,7 +16,7 @@ use crate::{
 const RELATION: i16 = 3;
 
 const NOTE_LIFECYCLE: &str = "SELECT coldfront._note_former_lifecycle($1, $2)";
-const DELETE_LIFECYCLE: &str = include_str!("../../sql/query/lifecycle_drop.sql");
+const DELETE_LIFECYCLE: &str = include_str!("../../../sql/query/lifecycle_drop.sql");
 const RETIRE_ENTRY: &str = "SELECT coldfront._retire_entry($1, $2)";
 
 /// Whether a lifecycle may be stored under the name of a relation. This needs no SQL.

@@ -4,6 +4,10 @@
 //! before PostgreSQL deletes anything. A wrong prediction raises an error: the guard refuses the drop of a table that was
 //! missed, and [`verify`] rejects a statement that has left a table without its Iceberg table.
 
+pub mod archived_names;
+pub mod dropped_names;
+pub mod time_travel_grants;
+
 use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, DropBehavior::DROP_CASCADE, NodeTag as Tag, ObjectType as Kind};
 
@@ -98,7 +102,7 @@ fn targets(statement: Tree) -> Option<(Vec<Object>, bool)> {
 }
 
 /// Looks up one object of a DROP. Returns `None` if the user may not drop it, and `Some(None)` if it does not exist.
-pub(super) fn find(drop: Tree<pg_sys::DropStmt>, position: usize) -> Option<Option<Object>> {
+pub fn find(drop: Tree<pg_sys::DropStmt>, position: usize) -> Option<Option<Object>> {
     let (kind, name) = (drop.remove_type(), drop.objects().at(position));
     let user = privilege::current_user();
     let owns_schema =

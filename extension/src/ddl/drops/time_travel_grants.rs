@@ -5,8 +5,10 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::call::call;
-use crate::pg::{catalog, tree::Tree, xact};
+use crate::{
+    ddl::call::call,
+    pg::{catalog, tree::Tree, xact},
+};
 
 /// Runs after a statement has succeeded.
 #[pg_guard]

@@ -10,9 +10,9 @@ use std::{cell::Cell, ffi::c_char, rc::Rc};
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_guard, pg_sys, spi::SpiClient};
 
-use super::syntax;
 use crate::{
     catalog::{installation, real_tables, table::Table},
+    ddl::syntax,
     error::{Error, OrRaise},
     pg::{
         catalog, config, inval, own_code, partition, privilege,
@@ -70,7 +70,7 @@ pub unsafe extern "C-unwind" fn refuse_statement(plan: Tree<pg_sys::PlannedStmt>
 }
 
 /// COPY of a table has no plan.
-pub(super) fn refuse_copy(copy: Tree<pg_sys::CopyStmt>) {
+pub fn refuse_copy(copy: Tree<pg_sys::CopyStmt>) {
     let table = syntax::resolve(copy.relation().filter(|_| !copy.is_from()));
     if catalog::relation_kind(table) == b'r'
         && let Some(cold) = cold_partition_of(table)
@@ -139,7 +139,7 @@ fn refuse_branch(branch: pg_sys::Oid, cold: pg_sys::Oid) {
 
 /// Examines a dump with rows, once it has locked its tables and asked for the columns of those in `described`.
 /// `patterns` has the query for each pattern of its options, and the search path.
-pub(super) fn refuse_dump(described: Vec<pg_sys::Oid>, patterns: Vec<(String, String)>) {
+pub fn refuse_dump(described: Vec<pg_sys::Oid>, patterns: Vec<(String, String)>) {
     let (queries, paths): (Vec<String>, Vec<String>) = patterns.into_iter().unzip();
     let arguments = [privilege::current_user().into(), described.into(), queries.into(), paths.into()];
     const QUERY: &str = "SELECT coldfront._refuse_dumping_branches($1, $2), coldfront._refuse_excluded_data($2, $3, $4), \

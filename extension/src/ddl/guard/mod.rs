@@ -1,12 +1,21 @@
 //! Rejects DDL that would lose a cold table or make it inconsistent with its Iceberg table.
 
+pub mod list_partitions;
+pub mod registered_names;
+pub mod rights;
+pub mod search_path;
+pub mod storage_exchange;
+pub mod time_columns;
+pub mod views;
+
 use std::cell::Cell;
 
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_guard, pg_sys};
 
 use super::{
-    dropped_names, restore, syntax,
+    drops::dropped_names,
+    restore_session, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
@@ -50,7 +59,7 @@ pub extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: Optio
     if is_internal(argument) {
         return dropped_names::after_cleanup(relation);
     }
-    if !restore::is_cleaned(relation) {
+    if !restore_session::is_cleaned(relation) {
         refuse_drop(relation);
         delta::refuse_drop(relation);
     }
@@ -161,7 +170,7 @@ fn is_expected_definition(query: Tree, entry: &Table) -> bool {
     let found = analyze(query.copy());
     let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
     privilege::as_bootstrap_superuser(|| {
-        let expected = Spi::get_one_with_args::<String>(include_str!("../../sql/query/view_query.sql"), &names);
+        let expected = Spi::get_one_with_args::<String>(include_str!("../../../sql/query/view_query.sql"), &names);
         let Ok(Some(expected)) = expected else { return false };
         syntax::parse(query, &expected).first().is_some_and(|expected| found.equals(analyze(expected.stmt())))
     })

@@ -5,9 +5,9 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{pg_guard, pg_sys};
 
-use super::guard;
 use crate::{
     catalog::registry,
+    ddl::guard,
     error::Error,
     pg::{
         catalog,
@@ -22,7 +22,7 @@ const OID: i16 = pg_sys::Anum_pg_class_oid as i16;
 const NAME: i16 = pg_sys::Anum_pg_class_relname as i16;
 const SCHEMA: i16 = pg_sys::Anum_pg_class_relnamespace as i16;
 
-const WAS_LEFT_OVER: &str = include_str!("../../sql/query/name_was_left_over.sql");
+const WAS_LEFT_OVER: &str = include_str!("../../../sql/query/name_was_left_over.sql");
 
 fn is_own_work() -> bool {
     switch::innermost() != Switch::None || guard::is_suspended()

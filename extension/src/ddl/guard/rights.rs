@@ -14,9 +14,9 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, ObjectAccessType as Access, Oid, RangeVar},
 };
 
-use super::{guard, syntax};
 use crate::{
     catalog::installation,
+    ddl::{guard, syntax},
     error::Error,
     pg::{
         catalog,
@@ -39,14 +39,14 @@ struct Statement {
 
 /// The user as of the start of a statement. For some steps, PostgreSQL becomes a table's owner in a restricted operation.
 #[derive(Clone, Copy)]
-pub(super) struct User {
+pub struct User {
     role: Oid,
     /// A superuser's restore can create indexes as their owner, and grants privileges last.
     is_restoring: bool,
 }
 
 impl User {
-    pub(super) fn current() -> Self {
+    pub fn current() -> Self {
         // SAFETY: the session has logged in, and the lookup accepts any OID.
         let is_superuser_login = || unsafe { pg_sys::superuser_arg(pg_sys::GetAuthenticatedUserId()) };
         let is_restoring = table::is_loading_dump() && is_superuser_login() && !privilege::is_restricted();
@@ -197,7 +197,7 @@ fn refuse_on_delta(noun: &str, relation: Oid, user: Oid) {
 
 /// Refuses DDL on stored rows to an owner from whom they are hidden. An index, a constraint, a parent table or a publication
 /// would show them.
-pub(super) fn refuse_hidden(relation: Oid, is_rule: bool, user: User) {
+pub fn refuse_hidden(relation: Oid, is_rule: bool, user: User) {
     if user.is_restoring || !registry::may_have_any() {
         return;
     }

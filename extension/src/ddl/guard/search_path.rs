@@ -15,9 +15,9 @@ use pgrx::{
     pg_sys::{self, Oid},
 };
 
-use super::{dependencies::Object, syntax, targets};
 use crate::{
     catalog::own_tables,
+    ddl::{dependencies::Object, syntax, targets},
     error::Error,
     pg::{
         catalog, node, own_code, privilege, syscache,

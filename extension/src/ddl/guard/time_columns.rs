@@ -2,8 +2,7 @@
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::call::call;
-use crate::pg::catalog;
+use crate::{ddl::call::call, pg::catalog};
 
 /// Refuses to drop the column by which retention deletes rows, because another column could then take its name.
 #[pg_guard]

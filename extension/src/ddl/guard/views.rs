@@ -6,9 +6,9 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, ObjectType, RangeVar},
 };
 
-use super::{call::call, plan::Plan, syntax, targets};
 use crate::{
     catalog::{installation, real_tables, table::Table},
+    ddl::{call::call, plan::Plan, syntax, targets},
     error::OrRaise,
     pg::{config, privilege, tree::Tree},
     table,
@@ -18,11 +18,11 @@ use crate::{
 const OPTIONS: [&str; 3] = ["check_option", "security_barrier", "security_invoker"];
 
 /// Returns the registry entry of the view that a statement names.
-pub(super) fn registered<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Option<Table> {
+pub fn registered<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Option<Table> {
     Table::find_as(syntax::resolve(range), b"v")
 }
 
-pub(super) fn handle(plan: &mut Plan) {
+pub fn handle(plan: &mut Plan) {
     let statement = plan.utility();
     // A dump and pg_upgrade build the view and its parts with these statements.
     if !(table::is_loading_dump() || config::is_binary_upgrade() || statement.is::<pg_sys::GrantStmt>()) {

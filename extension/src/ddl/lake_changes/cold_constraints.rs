@@ -2,9 +2,9 @@
 
 use pgrx::pg_sys;
 
-use super::{call::call, new_tables::is_new, restore};
 use crate::{
     catalog::{table::Table, table_changes::Change},
+    ddl::{call::call, create_table::new_tables::is_new, restore_session},
     delta,
     engine::{session, transaction::Write},
     error::{Error, OrRaise},
@@ -23,7 +23,7 @@ pub(super) fn indexes(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
 }
 
 /// Whether a locked table has an index whose build has failed. A change of type can make it valid.
-pub(super) fn has_invalid_index(table: pg_sys::Oid) -> bool {
+pub fn has_invalid_index(table: pg_sys::Oid) -> bool {
     indexes(table)
         .into_iter()
         .any(|index| syscache::read(index, |row: &pg_sys::FormData_pg_index| row.indisvalid) != Some(true))
@@ -60,7 +60,7 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
     let is_concurrent = catalog::with_relation(table, pg_sys::NoLock, |table| {
         catalog::with_relation(index, pg_sys::AccessShareLock, |index| {
             // An earlier release may have accepted the index of a dump.
-            if !restore::is_restoring() {
+            if !restore_session::is_restoring() {
                 table::validation::index_rows::check(table, index).or_raise();
             }
             !index.index_form().is_ready && index.read(|entry| entry.rd_createSubid) != 0
@@ -102,7 +102,7 @@ pub(super) fn check_widened(table: pg_sys::Oid, changes: &[Change], check_domain
 /// lake, and the original has enforced the table's keys. A dump also grants privileges last, so the owner, who validates
 /// keys, may not be able to use the table's schema yet.
 pub fn is_being_restored(table: pg_sys::Oid) -> bool {
-    restore::is_restoring()
+    restore_session::is_restoring()
         && (Table::foreign_table_of(table).is_none()
             || !privilege::may_use_schema_of(table, catalog::owner(table))
             || call(table, "SELECT coldfront._is_being_restored(NULL) WHERE $1 IS NOT NULL", &[]) == Some(true))

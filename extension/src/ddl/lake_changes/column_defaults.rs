@@ -20,13 +20,14 @@ use coldfront_core::{
 };
 use pgrx::{JsonB, pg_sys};
 
-use super::{call::call, indexes, new_tables::is_new};
+use super::indexes;
 use crate::{
     convert::{
         column_types::column_type,
         target::{self, Target},
         write::Column,
     },
+    ddl::{call::call, create_table::new_tables::is_new},
     engine::{query, row_batches::RowBatches, session, transaction::Write, write},
     error::{Error, OrRaise, Result, rewrite_notice},
     gucs, mesh,
@@ -97,7 +98,7 @@ fn deferrable_value(table: pg_sys::Oid, default: &ColumnDefault) -> std::result:
 }
 
 /// The committed state of a table's cold rows. It is unknown if the transaction has created or renamed the table.
-pub(super) struct ColdSize(Option<TableStats>);
+pub struct ColdSize(Option<TableStats>);
 
 impl ColdSize {
     pub fn of(table: pg_sys::Oid, cold: &ColdTable) -> Self {

@@ -10,9 +10,9 @@ use pgrx::{
     pg_sys::{self, Oid},
 };
 
-use super::{guard, new_tables::is_new};
 use crate::{
     catalog::{programs, real_tables::is_real_table, table::Table},
+    ddl::{create_table::new_tables::is_new, guard},
     gucs,
     pg::{catalog, config, partition, portal, xact},
     table::{
@@ -35,7 +35,7 @@ thread_local! {
     static SHRUNK: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
 }
 
-pub(super) fn note_rewrite(table: Oid) {
+pub fn note_rewrite(table: Oid) {
     events::note(Event::Rewritten(table));
 }
 

@@ -5,18 +5,15 @@ use std::rc::Rc;
 use pgrx::{JsonB, pg_sys};
 
 use super::{
-    call::call,
     column_defaults::{self, ColdSize, ColumnDefault},
     indexes,
-    layout::Layout,
-    new_tables::is_new,
-    real_parts::has_tombstones,
 };
 use crate::{
     catalog::{
         table::Table,
         table_changes::{self, Change, Options},
     },
+    ddl::{affected_tables::has_tombstones, call::call, create_table::new_tables::is_new, layout::Layout},
     delta::{self, backlog, count_heap_part, stale_snapshot},
     engine::rewrite::{self, Rewrite},
     error::{OrRaise, rewrite_notice},

@@ -2,17 +2,21 @@
 //! statement has ended, [`settle`] applies that to the lake. This covers changes that reach a table indirectly, such as
 //! through its partitioned parent or by CASCADE.
 
+pub mod cold_constraints;
+pub mod column_defaults;
+pub mod indexes;
+mod mirror;
+
 use coldfront_core::sqlstate;
 use pgrx::{pg_guard, pg_sys};
 
+use self::cold_constraints::{CHECK_INDEX, check_index, check_widened};
 use super::{
     call::call,
+    create_table::new_tables::{self, is_new},
     guard,
     layout::Layout,
-    mirror,
-    new_tables::{self, is_new},
-    real_constraints::{self, CHECK_INDEX, check_index, check_widened},
-    restore, tier_roles,
+    restore_session, tier_roles,
 };
 use crate::{
     catalog::{
@@ -125,11 +129,11 @@ pub extern "C-unwind" fn settle(position: usize) {
             require_current_sql();
             let uncheck = || call(index, "SELECT coldfront._uncheck_key($1::pg_catalog.regclass)", &[]) == Some(true);
             xact::with_snapshot(|| {
-                if !(gucs::tables::unchecked_keys() && !restore::is_restoring() && uncheck()) {
+                if !(gucs::tables::unchecked_keys() && !restore_session::is_restoring() && uncheck()) {
                     require_shared_rows(table, index, "add a key to");
                     check_index(table, index, "could not create");
                     // A restore may have no access to the lake.
-                    if !restore::is_restoring() && Table::foreign_table_of(table).is_some() {
+                    if !restore_session::is_restoring() && Table::foreign_table_of(table).is_some() {
                         call::<()>(
                             table,
                             "SELECT coldfront._note_indexed_columns($1::pg_catalog.regclass, $2)",
@@ -165,7 +169,7 @@ fn settle_table(table: pg_sys::Oid) {
     match created {
         _ if !is_real => super::drops::remove_parts(table),
         Some(options) if !options.has_cold_rows => bind(table, options),
-        Some(_) if is_bound && !restore::is_restoring() => Error::refused(
+        Some(_) if is_bound && !restore_session::is_restoring() => Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,
             format!(
                 "coldfront: cannot restore {}, because its cold rows are still registered",
@@ -180,7 +184,7 @@ fn settle_table(table: pg_sys::Oid) {
     if is_widened {
         check_widened(table, &changes, check_domains);
     }
-    call::<()>(table, include_str!("../../sql/pg_catalog/query/mark_table.sql"), &[is_real.into()]);
+    call::<()>(table, include_str!("../../../sql/pg_catalog/query/mark_table.sql"), &[is_real.into()]);
     xact::see_last_command();
 }
 
@@ -194,7 +198,7 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
     call::<()>(table, query, &[]);
     Layout { partition_by: None, sort_by: options.sort_by.clone() }.apply(table);
     // SET ACCESS METHOD keeps the indexes, which have checked all rows.
-    for index in real_constraints::indexes(table) {
+    for index in cold_constraints::indexes(table) {
         call::<String>(index, CHECK_INDEX, &[]);
     }
     count_heap_part(table)

@@ -2,6 +2,9 @@
 //! out of subscriptions between its members. It also refuses or warns of publications whose subscribers need a relation
 //! that the user did not create.
 
+pub mod reassign_owned;
+pub mod spock;
+
 use coldfront_core::sqlstate;
 use pgrx::{
     PgLogLevel, PgSqlErrorCode, Spi, pg_guard,
@@ -9,7 +12,7 @@ use pgrx::{
     spi::SpiHeapTupleData,
 };
 
-use super::restore;
+use super::restore_session;
 use crate::{
     catalog::{
         installation,
@@ -81,7 +84,7 @@ fn publication_faults(name: &str) -> Vec<String> {
 
 fn check_publication(name: &str, known: &[String]) {
     // A dump must be restored as it is, also by an owner. A role that only pretends to restore one gains no privilege.
-    let known = (!restore::is_restoring_as_any_role()).then(|| known.to_vec());
+    let known = (!restore_session::is_restoring_as_any_role()).then(|| known.to_vec());
     privilege::as_bootstrap_superuser(|| {
         if can_check_publications() {
             let query = "SELECT coldfront._check_publication($1::pg_catalog.name, $2)";
@@ -124,7 +127,7 @@ fn own_tables_in(name: &str) -> Vec<Subscribed> {
     let read = || {
         Spi::connect(|client| {
             let arguments = [name.into(), MESH_PUBLICATIONS.to_vec().into()];
-            let rows = client.select(include_str!("../../sql/query/subscribed_tables.sql"), None, &arguments)?;
+            let rows = client.select(include_str!("../../../sql/query/subscribed_tables.sql"), None, &arguments)?;
             rows.map(|row| Subscribed::read(&row)).collect::<pgrx::spi::Result<Vec<_>>>()
         })
     };
@@ -139,7 +142,8 @@ fn tables_shared_with_publisher(name: &str) -> Vec<Subscribed> {
     let read = || {
         Spi::connect(|client| {
             let arguments = [name.into(), (!xact::is_subscription_worker()).into()];
-            let rows = client.select(include_str!("../../sql/query/subscribed_shared_tables.sql"), None, &arguments)?;
+            let rows =
+                client.select(include_str!("../../../sql/query/subscribed_shared_tables.sql"), None, &arguments)?;
             rows.map(|row| {
                 let publisher: Option<(String, bool)> = row.get(5)?.zip(row.get(6)?);
                 Ok(Subscribed::read(&row)?.zip(row.get::<String>(4)?).zip(publisher))

@@ -2,8 +2,10 @@
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::call::call;
-use crate::pg::{catalog, xact};
+use crate::{
+    ddl::call::call,
+    pg::{catalog, xact},
+};
 
 /// Runs after the statement has succeeded.
 #[pg_guard]

@@ -13,9 +13,9 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, Oid},
 };
 
-use super::{new_tables, targets};
 use crate::{
     catalog::table::{Kind as TableKind, Table},
+    ddl::{create_table::new_tables, targets},
     error::Error,
     mesh,
     pg::{

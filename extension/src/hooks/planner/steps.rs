@@ -14,7 +14,8 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::real_tables,
-    ddl::{replication, shown_catalogs, shown_sizes},
+    catalog_queries::{shown_catalogs, shown_sizes},
+    ddl::replication,
     deparse::time_travel,
     pg::{
         self, planner,

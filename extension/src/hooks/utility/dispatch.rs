@@ -4,13 +4,21 @@ use std::ffi::c_char;
 
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use super::{
-    analyze, copy, current_catalogs, dump, dump_reads, extension_locks, files, guard, late_locks, like,
-    list_partitions, new_constraints, owner::NewOwner, plan::Plan, real_statements, rename, replication,
-    restore_labels, rights, rollups, tiered_tables, types, using_iceberg, views,
-};
 use crate::{
     catalog::installation,
+    catalog_queries::current_catalogs,
+    ddl::{
+        alter_table::{self, new_constraints, owner::NewOwner, rename},
+        alter_type, analyze,
+        copy::{self, files},
+        create_table::{like, using_iceberg},
+        extension_locks,
+        guard::{self, list_partitions, rights, views},
+        locks_before_snapshot,
+        plan::Plan,
+        replication, rollups, tiered_tables,
+    },
+    dump::{self, dump_reads, restore_labels},
     engine::session,
     error::OrRaise,
     pg::{config, tree::Tree, xact},
@@ -130,7 +138,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
     if let Some(drop) = node.downcast::<pg_sys::DropStmt>() {
         extension_locks::before_drop(drop);
     }
-    real_statements::handle(&mut plan);
+    alter_table::handle(&mut plan);
     if plan.is_done {
         return plan;
     }
@@ -149,12 +157,12 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
         if !files::handle(&mut plan) {
             copy::handle(&mut plan);
         }
-        plan.has_snapshot = late_locks::lock_first(plan.utility());
+        plan.has_snapshot = locks_before_snapshot::lock_first(plan.utility());
     } else if node.is::<pg_sys::ExecuteStmt>()
         || node.is::<pg_sys::ExplainStmt>()
         || node.is::<pg_sys::CreateTableAsStmt>()
     {
-        plan.has_snapshot = late_locks::lock_first(node);
+        plan.has_snapshot = locks_before_snapshot::lock_first(node);
         using_iceberg::handle(&mut plan);
     } else if node.is::<pg_sys::CreateStmt>() || node.is::<pg_sys::CreateForeignTableStmt>() {
         files::create::handle(&mut plan);
@@ -167,7 +175,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
     } else if let Some(alter) = node.downcast::<pg_sys::AlterExtensionStmt>() {
         extension_locks::before_update(alter);
     } else if let Some(alter) = node.downcast::<pg_sys::AlterDomainStmt>() {
-        plan.domain = types::AlteredDomain::new(alter);
+        plan.domain = alter_type::AlteredDomain::new(alter);
     } else if let Some(alter) = node.downcast::<pg_sys::AlterTableStmt>() {
         guard::refuse_alter(alter);
         plan.owner = NewOwner::of(alter);

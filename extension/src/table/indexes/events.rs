@@ -1,4 +1,4 @@
-//! What running utility statements have done to indexes. `ddl::indexes` acts on it when they end.
+//! What running utility statements have done to indexes. `ddl::lake_changes::indexes` acts on it when they end.
 //!
 //! The list outlasts transactions, as concurrent statements do, so an entry may stand for work that was rolled back.
 

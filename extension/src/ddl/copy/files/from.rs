@@ -8,11 +8,13 @@ use std::{
 use coldfront_core::files::{Column, Columns, Format, Load, Shape, Step};
 use pgrx::{pg_guard, pg_sys};
 
-use super::transfer::{Transfer, current};
+use super::{
+    target::{self, Target},
+    transfer::{Transfer, current},
+};
 use crate::{
     catalog::relocation,
     convert::{column_types, nested},
-    ddl::files::target::{self, Target},
     engine::file_job::FileJob,
     error::{OrRaise, Result},
     pg::{catalog, client_copy, config, handles::Rel, internals, node, types},

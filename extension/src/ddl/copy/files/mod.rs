@@ -8,15 +8,19 @@ mod from;
 mod options;
 mod target;
 mod to;
-pub(super) mod transfer;
+pub mod transfer;
 
 use std::ffi::c_char;
 
 use coldfront_core::files::Chunk;
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{copy, plan::Plan};
-use crate::{catalog::registry, error::OrRaise, gucs};
+use crate::{
+    catalog::registry,
+    ddl::{copy, plan::Plan},
+    error::OrRaise,
+    gucs,
+};
 use options::Options;
 use transfer::{Transfer, close, name_file};
 

@@ -5,9 +5,8 @@ use std::ffi::{c_char, c_int, c_void};
 use coldfront_core::files::{Chunk, FileStart, Step};
 use pgrx::{pg_guard, pg_sys};
 
-use super::options::Options;
+use super::{options::Options, target::Target};
 use crate::{
-    ddl::files::target::Target,
     engine::file_job::FileJob,
     error::OrRaise,
     pg::{internals, tree::Tree},
