@@ -1,4 +1,4 @@
-//! Keeps compaction and erasure above the server's floor of free space. See `extension/sql/table/free_space.sql`.
+//! Keeps compaction and erasure above the server's floor of free space. See `extension/sql/lake/free_space.sql`.
 
 use sqlx::PgConnection;
 

@@ -1,7 +1,7 @@
 //! The entry point of `coldfront-endpoint`, a read-only Iceberg REST endpoint for the embedded catalog.
 //!
 //! The program has no role, no privilege and no access to the lake. For each request it logs in to PostgreSQL as the
-//! client, and `extension/sql/lake/endpoint.sql` decides what that role may see.
+//! client, and `extension/sql/readers/endpoint.sql` decides what that role may see.
 
 mod api;
 mod cli;

@@ -98,7 +98,7 @@ def test_only_the_description_of_a_table_reads_what_marks_its_kind():
     names = [name for name in tracked("extension/sql/*.sql", "extension/src/*.rs") if not re.search("/(legacy|schema)/", name)]
     found = {name.removeprefix("extension/") for name in names if re.search(marks, re.sub(not_read, "", code(name)))}
     # The last one validates the names of options.
-    assert found == {"sql/table/description.sql", "src/catalog/registry.rs", "src/catalog/table.rs", "src/fdw/mod.rs"}
+    assert found == {"sql/common/description.sql", "src/catalog/registry.rs", "src/catalog/table.rs", "src/fdw/mod.rs"}
 
 
 def current_files_with(pattern: str) -> set[str]:
@@ -108,11 +108,11 @@ def current_files_with(pattern: str) -> set[str]:
 
 
 def test_only_the_description_of_a_table_finds_its_parts_by_name():
-    loaders = {"sql/table/description.sql", "src/catalog/real_tables.rs", "src/catalog/table.rs"}
-    about_the_schema = {"sql/schema/schemas.sql", "sql/finalize/grants.sql", "sql/table/reserved_schemas.sql", "src/pg/gate/roles.rs"}
+    loaders = {"sql/common/description.sql", "src/catalog/real_tables.rs", "src/catalog/table.rs"}
+    about_the_schema = {"sql/schema/schemas.sql", "sql/finalize/grants.sql", "sql/common/refusals.sql", "src/pg/gate/roles.rs"}
     about_the_schema.add("sql/rollups/views.sql")
     assert current_files_with(r"coldfront\\?_base|BASE_SCHEMA") == loaders | about_the_schema
-    assert current_files_with(r"coldfront_cold\.[%']") == {"sql/table/description.sql"}
+    assert current_files_with(r"coldfront_cold\.[%']") == {"sql/common/description.sql"}
 
 
 def test_rows_are_read_and_written_with_the_hidden_columns():

@@ -1,4 +1,5 @@
-//! Drives the first pass over a large table, which writes a new heap. `extension/sql/tiering/first_pass_steps.sql` has its steps.
+//! Drives the first pass over a large table, which writes a new heap. `extension/sql/tiering/rows/first_pass_steps.sql`
+//! has its steps.
 
 use std::time::{Duration, Instant};
 

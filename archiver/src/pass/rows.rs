@@ -1,6 +1,6 @@
 //! The pass over a table that is tiered by rows: advance the cutoff, or restore rows and lower it, move the rows below it in short
 //! batches, give their space back if those were most of the table, and enforce retention.
-//! `extension/sql/tiering/row_passes.sql` records the progress, so a pass can stop at any point.
+//! `extension/sql/tiering/rows/row_passes.sql` records the progress, so a pass can stop at any point.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
--- The kind and the parts of a registered table. See extension/src/catalog/table.rs.
+-- The kind, the names and the parts of a registered table. See extension/src/catalog/table.rs.
 
 -- Describes an entry by the current system catalogs. A part that does not exist is NULL. The last two columns are for
 -- tiering by rows.
@@ -102,4 +102,87 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._keeps_hot_rows(p_foreign_table name) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'by_rows' IN (SELECT coldfront._kind(v) FROM coldfront.tiered_views AS v WHERE foreign_table = $1);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._table_ref(p_namespace text, p_table text) RETURNS text
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_table_ref_wrapper';
+
+CREATE OR REPLACE FUNCTION coldfront._engine_ident(p_name text) RETURNS text
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_engine_ident_wrapper';
+
+-- Maps a name to one that every Iceberg catalog accepts. A name that starts with a letter and contains only lower-case
+-- letters, digits and underscores is unchanged. In any other name, special characters are replaced and a hash of the
+-- original is appended. The name "main" is mapped too, because the engine has its own schema of that name.
+CREATE OR REPLACE FUNCTION coldfront._lake_name(p_name text) RETURNS text
+    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN p_name ~ '^[a-z][a-z0-9_]*$' AND p_name <> 'main' THEN p_name
+                ELSE 'x' || regexp_replace(lower(p_name), '[^a-z0-9_]', '_', 'g') || '_' || left(md5(p_name), 12) END;
+$$;
+
+-- Returns the Iceberg table that a cold foreign table reads.
+CREATE OR REPLACE FUNCTION coldfront._ref_of(p_foreign regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._table_ref(min(option_value) FILTER (WHERE option_name = 'namespace'),
+                                min(option_value) FILTER (WHERE option_name = 'table_name'))
+      FROM pg_foreign_table, pg_options_to_table(ftoptions) WHERE ftrelid = p_foreign;
+$$;
+
+-- Returns the view of a registered relation. Unlike to_regclass(), this needs no privilege on its schema.
+CREATE OR REPLACE FUNCTION coldfront._view_of(p_entry coldfront.tiered_views) RETURNS regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT c.oid
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE n.nspname = p_entry.schema_name AND c.relname = p_entry.table_name;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._is_real(p_relation regclass) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_class AS c JOIN pg_am AS m ON m.oid = c.relam
+                    WHERE c.oid = p_relation AND c.relkind = 'r' AND m.amname = 'iceberg');
+$$;
+
+-- Returns the name of a table's foreign table. A restore and pg_upgrade can alter the table before the registry has it.
+CREATE OR REPLACE FUNCTION coldfront._foreign_table_of(p_table regclass) RETURNS name
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(
+        (SELECT foreign_table FROM coldfront.tiered_views WHERE (schema_name, table_name) = (n.nspname, c.relname)),
+        (SELECT min(f.relname) FROM pg_foreign_table JOIN pg_class AS f ON f.oid = ftrelid
+          WHERE (f.relnamespace, f.relowner) = ('coldfront_cold'::regnamespace, c.relowner)
+            AND format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions)
+            AND f.relname NOT IN (SELECT foreign_table FROM coldfront.tiered_views)))
+      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_table;
+$$;
+
+-- Returns the parts of a table: its foreign table, delta and base table, or its two tiers and its capture tables.
+CREATE OR REPLACE FUNCTION coldfront._parts_of(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT part FROM coldfront._foreign_table_of(p_table) AS f (name), LATERAL (
+        SELECT unnest(ARRAY[to_regclass(coldfront._cold_name(f.name)), coldfront._delta(f.name),
+                            coldfront._base_table(f.name)])
+        UNION ALL
+        SELECT inhrelid FROM pg_inherits JOIN pg_partitioned_table ON partrelid = inhparent WHERE inhparent = p_table
+        UNION ALL
+        SELECT to_regclass('coldfront_archive.capture_' || a.attempt_id)
+          FROM coldfront.archive_attempt AS a JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
+         WHERE v.foreign_table = f.name) AS p (part)
+     WHERE f.name IS NOT NULL AND part IS NOT NULL;
+$$;
+
+-- Whether a table is a delta, or belongs to the extension.
+CREATE OR REPLACE FUNCTION coldfront._is_own_storage(p_table oid) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT relnamespace = 'coldfront_delta'::regnamespace
+           OR EXISTS (SELECT FROM pg_depend JOIN pg_extension AS e ON (refclassid, refobjid) = (e.tableoid, e.oid)
+                       WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e') AND extname = 'coldfront')
+      FROM pg_class AS c WHERE c.oid = p_table;
+$$;
+
+-- Whether a restore that is still running has performed a step. NULL stands for any table or any step.
+CREATE OR REPLACE FUNCTION coldfront._is_being_restored(p_ref text, p_step text DEFAULT NULL) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (
+        SELECT FROM coldfront.restore_step AS s
+         WHERE CASE WHEN s.iceberg_table <> p_ref OR s.step <> p_step THEN false ELSE s.session_key IN (
+                   SELECT classid::bigint << 32 | objid::bigint FROM pg_locks
+                    WHERE locktype = 'advisory' AND database = 0) END);
 $$;

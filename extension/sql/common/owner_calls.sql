@@ -110,3 +110,7 @@ CREATE OR REPLACE FUNCTION coldfront._time_remaining(p_schema name, p_table name
 CREATE OR REPLACE FUNCTION coldfront._index_reports(p_wait interval)
     RETURNS TABLE (schema_name name, table_name name, index_name name, indexrelid oid, report jsonb)
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_report';
+
+-- Calls one of a few functions, such as _split_tiers or _delete_expired, as a superuser, if the user owns the table.
+CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RETURNS text
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_for_owner_wrapper';

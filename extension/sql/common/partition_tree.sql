@@ -1,5 +1,5 @@
--- Read-only functions that inspect the keys, bounds and columns of partition trees. Bounds are literals of the key
--- type. NULL means MINVALUE as a lower bound and MAXVALUE as an upper bound.
+-- Read-only functions that inspect the keys and bounds of partition trees. Bounds are literals of the key type.
+-- NULL means MINVALUE as a lower bound and MAXVALUE as an upper bound.
 
 -- Returns the partitioned table that holds a relation's hot rows, or raises an error if there is none.
 CREATE OR REPLACE FUNCTION coldfront._hot_table(p_schema text, p_table text) RETURNS regclass
@@ -118,39 +118,6 @@ CREATE OR REPLACE FUNCTION coldfront._leaves(p_root regclass)
            left(substr(bound, length('FOR VALUES FROM (') + 1), -1) AS ends;
 $$;
 
--- Returns the columns whose values are stored, in order. The lake lacks the dropped and the virtual ones.
--- "collation" is NULL for the type's default collation.
-CREATE OR REPLACE FUNCTION coldfront._columns(p_rel regclass)
-    RETURNS TABLE ("position" bigint, name name, type text, "collation" text, not_null boolean, generated boolean,
-                   identity boolean)
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
-    SELECT row_number() OVER (ORDER BY a.attnum), a.attname, format_type(a.atttypid, a.atttypmod),
-           CASE WHEN a.attcollation <> t.typcollation THEN format('%I.%I', n.nspname, o.collname) END,
-           a.attnotnull, a.attgenerated <> '', a.attidentity <> ''
-      FROM pg_attribute a
-      JOIN pg_type t ON t.oid = a.atttypid
-      LEFT JOIN pg_collation o ON o.oid = a.attcollation
-      LEFT JOIN pg_namespace n ON n.oid = o.collnamespace
-     WHERE a.attrelid = p_rel AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated <> 'v';
-$$;
-
--- Returns a column's default or generation expression. This locks the table, so it must not be called while another
--- session holds an exclusive lock on it.
-CREATE OR REPLACE FUNCTION coldfront._column_expression(p_rel regclass, p_column name) RETURNS text
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._expression_text(d.adbin, d.adrelid)
-      FROM pg_attribute a
-      JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-     WHERE a.attrelid = p_rel AND a.attname = p_column AND NOT a.attisdropped;
-$$;
-
--- Returns a hash that changes when a column is added, dropped or renamed, or changes its type.
-CREATE OR REPLACE FUNCTION coldfront._columns_hash(p_rel regclass) RETURNS text
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
-    SELECT md5(string_agg(quote_ident(name) || ' ' || type || ' ' || generated, ',' ORDER BY "position"))
-      FROM coldfront._columns(p_rel);
-$$;
-
 -- Returns the smallest value of a key type, which is the cutoff until something is archived.
 CREATE OR REPLACE FUNCTION coldfront._key_min(p_type text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -227,4 +194,58 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._period_unit(p_period text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE p_period WHEN 'monthly' THEN 'month' WHEN 'weekly' THEN 'week' WHEN 'daily' THEN 'day' ELSE 'hour' END;
+$$;
+
+-- Returns a table's leaf partitions, or the table itself. This takes no locks.
+CREATE OR REPLACE FUNCTION coldfront._leaf_tables(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE tree AS (SELECT oid, relkind FROM pg_class WHERE oid = p_table
+                            UNION ALL
+                            SELECT c.oid, c.relkind
+                              FROM tree
+                              JOIN pg_inherits ON inhparent = tree.oid AND tree.relkind = 'p'
+                              JOIN pg_class AS c ON c.oid = inhrelid)
+    SELECT oid::regclass FROM tree WHERE relkind <> 'p' ORDER BY oid;
+$$;
+
+-- Returns the tables of which one is a partition or a child, at any depth.
+CREATE OR REPLACE FUNCTION coldfront._ancestors(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE tree (oid) AS (SELECT inhparent FROM pg_inherits WHERE inhrelid = p_table
+                                  UNION
+                                  SELECT inhparent FROM tree JOIN pg_inherits ON inhrelid = tree.oid)
+    SELECT oid::regclass FROM tree;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._is_below(p_key text, p_other text, p_type text) RETURNS boolean
+    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_is_below boolean;
+BEGIN
+    EXECUTE format('SELECT $1::%1$s < $2::%1$s', p_type) INTO v_is_below USING p_key, p_other;
+    RETURN v_is_below;
+END
+$$;
+
+-- Returns a key in Iceberg's representation: days, microseconds or the integer itself. Returns NULL for infinity and
+-- for uuid.
+CREATE OR REPLACE FUNCTION coldfront._key_number(p_key text, p_type text) RETURNS bigint
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+    SELECT CASE WHEN p_type = 'uuid' OR p_key IN ('infinity', '-infinity') THEN NULL
+                WHEN coldfront._is_number_type(p_type) THEN p_key::bigint
+                WHEN p_type = 'date' THEN p_key::date - date '1970-01-01'
+                ELSE (extract(epoch FROM p_key::timestamptz) * 1000000)::bigint END;
+$$;
+
+-- Returns the cutoff of a table that is tiered by partitions. Queries follow the bound of its hot table, of which
+-- archive_watermark has only a copy. That copy counts for a view of an earlier release, which has no such bound.
+CREATE OR REPLACE FUNCTION coldfront._cutoff_of(p_schema text, p_table text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+    SELECT coalesce(
+        (SELECT btrim(substring(pg_get_expr(c.relpartbound, 0) FROM '^FOR VALUES FROM \((.*)\) TO \(MAXVALUE\)$'), '''')
+           FROM coldfront.tiered_views AS v
+           JOIN pg_namespace AS n ON n.nspname = v.schema_name
+           JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, v.hot_table)
+          WHERE v.schema_name = p_schema AND v.table_name = p_table),
+        (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table));
 $$;

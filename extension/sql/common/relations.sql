@@ -245,3 +245,31 @@ CREATE OR REPLACE FUNCTION coldfront._describe_columns(p_table regclass)
       LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
      WHERE attrelid = p_table AND attnum > 0 AND NOT attisdropped;
 $$;
+
+-- Lists the privileges of all roles but the owner. The column is NULL for those on the whole relation.
+CREATE OR REPLACE FUNCTION coldfront._privileges_of(p_relation regclass)
+    RETURNS TABLE (grantee oid, privilege text, "column" name, is_grantable boolean)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT g.grantee, g.privilege_type, l.name, g.is_grantable
+      FROM pg_class AS c,
+           LATERAL (SELECT NULL::name, c.relacl UNION ALL
+                    SELECT attname, attacl FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped) l (name, acl),
+           aclexplode(l.acl) AS g
+     WHERE c.oid = p_relation AND g.grantee <> c.relowner;
+$$;
+
+-- Leaves a relation with the privileges of its owner only.
+CREATE OR REPLACE FUNCTION coldfront._remove_grants(p_relation regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM coldfront._privileges_of(p_relation)) THEN
+        PERFORM coldfront._revoke_all(p_relation);
+        PERFORM coldfront._ddl(p_relation, format('GRANT ALL ON %s TO %s', p_relation,
+                                                  (SELECT relowner::regrole FROM pg_class WHERE oid = p_relation)));
+    END IF;
+END
+$$;
+
+-- Invalidates the cached plans of a relation, which depend on whether it has a delta.
+CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_plans_wrapper';

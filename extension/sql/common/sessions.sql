@@ -1,6 +1,6 @@
 -- What the sessions of the programs, and other privileged work, do before they name a table.
 
--- Marks all further statements of the session as the extension's own, which must use the gate. See table/gate.sql.
+-- Marks all further statements of the session as the extension's own, which must use the gate. See common/gate.sql.
 -- A program also passes its name. See extension/src/catalog/programs.rs.
 CREATE OR REPLACE FUNCTION coldfront._enter_own_session(p_program text DEFAULT NULL) RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', '_enter_own_session_wrapper';
@@ -65,4 +65,24 @@ BEGIN
     END IF;
     PERFORM coldfront._refuse_stray_lifecycle(p_schema, p_table);
 END
+$$;
+
+-- Whether the calling procedure can commit and, without p_when_nested, is the client's whole statement.
+CREATE OR REPLACE FUNCTION coldfront._may_commit(p_when_nested boolean DEFAULT false) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_may_commit_wrapper';
+
+-- Lists the physical standbys that are connected. Only a privileged caller sees them.
+CREATE OR REPLACE FUNCTION coldfront._standbys()
+    RETURNS TABLE (pid integer, name text, flush_lsn pg_lsn, replay_lsn pg_lsn, oldest xid)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pid, r.application_name, r.flush_lsn, r.replay_lsn, r.backend_xmin
+      FROM pg_stat_replication AS r JOIN pg_stat_activity AS a USING (pid)
+     WHERE a.datid IS NULL AND r.state IN ('catchup', 'streaming');
+$$;
+
+-- SECURITY DEFINER lets the role of a program see the sessions of others.
+CREATE OR REPLACE FUNCTION coldfront._has_standbys() RETURNS boolean
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary)
+           OR EXISTS (SELECT FROM coldfront._standbys());
 $$;

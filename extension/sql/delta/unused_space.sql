@@ -50,15 +50,6 @@ CREATE OR REPLACE FUNCTION coldfront._tables_with_unused_space() RETURNS SETOF o
                 ELSE coldfront._ends_with_empty_pages(t.oid, NULL) END;
 $$;
 
--- Whether a table is a delta, or belongs to the extension.
-CREATE OR REPLACE FUNCTION coldfront._is_own_storage(p_table oid) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT relnamespace = 'coldfront_delta'::regnamespace
-           OR EXISTS (SELECT FROM pg_depend JOIN pg_extension AS e ON (refclassid, refobjid) = (e.tableoid, e.oid)
-                       WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e') AND extname = 'coldfront')
-      FROM pg_class AS c WHERE c.oid = p_table;
-$$;
-
 -- Looks for a moment in which nobody uses the table, because others would queue behind a request for its lock.
 CREATE OR REPLACE FUNCTION coldfront._return_unused_space(p_table oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 1 AS $$

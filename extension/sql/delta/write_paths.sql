@@ -54,10 +54,6 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._forget_drains(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_drains_wrapper';
 
--- Invalidates the cached plans of a relation, which depend on whether it has a delta.
-CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_plans_wrapper';
-
 CREATE OR REPLACE FUNCTION coldfront._mark_write_path(p_foreign_table name, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -66,21 +62,6 @@ BEGIN
                                         CASE p_path WHEN 'lake' THEN $o$ADD write_path 'lake'$o$
                                                     ELSE 'DROP write_path' END));
 END
-$$;
-
--- Returns the OPTIONS clause that gives a foreign table or a column these options, or NULL.
-CREATE OR REPLACE FUNCTION coldfront._options_clause(p_options text[]) RETURNS text
-    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ' OPTIONS (' || string_agg(format('%I %L', option_name, option_value), ', ') || ')'
-      FROM pg_options_to_table(p_options);
-$$;
-
--- Returns the COLLATE clause for a column definition, or an empty string for the type's default collation.
-CREATE OR REPLACE FUNCTION coldfront._collate(p_type oid, p_collation oid) RETURNS text
-    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN typcollation <> p_collation THEN format(' COLLATE %s', p_collation::regcollation) ELSE '' END
-      FROM pg_type
-     WHERE oid = p_type;
 $$;
 
 -- Returns the columns of a relation after the first p_behind, with their base types in place of domains. A table with

@@ -1,4 +1,4 @@
--- Dumps that include cold rows, and their restoration. See also src/ddl/dump.rs.
+-- Dumps that include cold rows, and their restoration. See also src/dump/mod.rs.
 --
 -- Every dump refers to the original's Iceberg tables, and has the rows of the deltas. On request it also has the cold
 -- rows as a query sees them. Those are restored into a new Iceberg table, so the references and the deltas are then
@@ -24,24 +24,6 @@ CREATE OR REPLACE FUNCTION coldfront._note_step(p_ref text, p_step text, p_detai
       FROM coldfront._database_key(concat('coldfront_restore:', pg_postmaster_start_time(), pg_backend_pid())) AS k,
            coldfront._share_session_lock(k)
         ON CONFLICT (iceberg_table, step) DO UPDATE SET session_key = excluded.session_key, detail = excluded.detail;
-$$;
-
--- Whether a restore that is still running has performed a step. NULL stands for any table or any step.
-CREATE OR REPLACE FUNCTION coldfront._is_being_restored(p_ref text, p_step text DEFAULT NULL) RETURNS boolean
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (
-        SELECT FROM coldfront.restore_step AS s
-         WHERE CASE WHEN s.iceberg_table <> p_ref OR s.step <> p_step THEN false ELSE s.session_key IN (
-                   SELECT classid::bigint << 32 | objid::bigint FROM pg_locks
-                    WHERE locktype = 'advisory' AND database = 0) END);
-$$;
-
--- Returns the Iceberg table that a cold foreign table reads.
-CREATE OR REPLACE FUNCTION coldfront._ref_of(p_foreign regclass) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._table_ref(min(option_value) FILTER (WHERE option_name = 'namespace'),
-                                min(option_value) FILTER (WHERE option_name = 'table_name'))
-      FROM pg_foreign_table, pg_options_to_table(ftoptions) WHERE ftrelid = p_foreign;
 $$;
 
 -- Returns the step that restored the cold rows of a foreign table, or NULL.

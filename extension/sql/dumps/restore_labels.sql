@@ -1,6 +1,6 @@
--- Tiers the empty heap tables of a dump again, as their labels describe. See recovery/dump_catalogs.sql.
+-- Tiers the empty heap tables of a dump again, as their labels describe. See dumps/dump_catalogs.sql.
 --
--- extension/src/ddl/restore_labels.rs calls these functions as a superuser, for the owner of a table. Anyone can write
+-- extension/src/dump/restore_labels.rs calls these functions as a superuser, for the owner of a table. Anyone can write
 -- a label, so its values are only ever used as data.
 
 -- Whether a restored table lacks the indexes that its label has announced. A dump names each partition when it creates
@@ -14,7 +14,7 @@ CREATE OR REPLACE FUNCTION coldfront._awaits_indexes(p_schema name, p_table name
 $$;
 
 -- Whether a restore may still be loading a table that has never had a pass. A pass would drop the old partitions before
--- they have their rows and indexes. Each restoring session holds the lock of extension/src/ddl/restore.rs.
+-- they have their rows and indexes. Each restoring session holds the lock of extension/src/ddl/restore_session.rs.
 CREATE OR REPLACE FUNCTION coldfront._awaits_restore(p_schema name, p_table name) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN EXISTS (SELECT FROM coldfront.last_pass
@@ -125,7 +125,7 @@ BEGIN
 END
 $$;
 
--- Gives the tree of a table that was tiered by partitions its Iceberg table. See tiering/tier_tree.sql.
+-- Gives the tree of a table that was tiered by partitions its Iceberg table. See tiering/partitions/tier_tree.sql.
 CREATE OR REPLACE FUNCTION coldfront._restore_tiers(p_table regclass, p_schema name, p_name name, p_label jsonb)
     RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

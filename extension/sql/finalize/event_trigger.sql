@@ -20,7 +20,7 @@ CREATE EVENT TRIGGER coldfront_replaced_table ON ddl_command_end
     WHEN TAG IN ('CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'ALTER TABLE')
     EXECUTE FUNCTION coldfront._warn_of_replaced_table();
 
--- See tiering/leftovers.sql.
+-- See tiering/rows/leftovers.sql.
 CREATE EVENT TRIGGER coldfront_left_out_partition ON ddl_command_end
     WHEN TAG IN ('CREATE TABLE', 'CREATE FOREIGN TABLE', 'ALTER TABLE')
     EXECUTE FUNCTION coldfront._warn_of_left_out_partitions();

@@ -51,7 +51,7 @@ GRANT EXECUTE ON FUNCTION coldfront.snapshots, coldfront.as_of, coldfront.at_sna
     coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table TO PUBLIC;
 GRANT EXECUTE ON ROUTINE coldfront.grant_time_travel, coldfront.revoke_time_travel, coldfront._set_time_travel,
     coldfront.erase_deleted_rows, coldfront.archive_now, coldfront.shrink_hot_tier TO PUBLIC;
--- These serve only the owner of a table. See table/owner_calls.sql.
+-- These serve only the owner of a table. See common/owner_calls.sql.
 GRANT EXECUTE ON ROUTINE coldfront.tier_table, coldfront.untier_table, coldfront._untier_if_lost,
     coldfront._untier_at_once, coldfront._begin_untiering, coldfront._untier_step, coldfront.drain, coldfront.prewarm,
     coldfront.archive_status, coldfront._read_tiering_progress, coldfront._time_remaining,

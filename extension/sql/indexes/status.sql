@@ -61,3 +61,6 @@ CREATE OR REPLACE VIEW coldfront.index_status AS
                  last_used float8, reason text, evictions bigint, damaged_files bigint);
 COMMENT ON VIEW coldfront.index_status IS 'How much of the cold rows each index covers on this server';
 GRANT SELECT ON coldfront.index_status TO coldfront_admin, pg_monitor;
+
+CREATE OR REPLACE FUNCTION coldfront._would_cover(p_index oid) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_would_cover_wrapper';

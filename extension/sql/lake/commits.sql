@@ -87,3 +87,6 @@ BEGIN
     END IF;
 END
 $$;
+
+CREATE OR REPLACE FUNCTION coldfront._is_publishing() RETURNS boolean
+    LANGUAGE c AS 'MODULE_PATHNAME', '_is_publishing_wrapper';

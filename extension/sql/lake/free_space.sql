@@ -207,3 +207,10 @@ BEGIN
     RETURN v_share;
 END
 $$;
+
+-- A batch is not made smaller than this for lack of space, because each becomes a file.
+CREATE OR REPLACE FUNCTION coldfront._least_step_bytes() RETURNS float8
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS 'SELECT 2e6::float8';
+
+CREATE OR REPLACE FUNCTION coldfront._may_write(p_directory text) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_may_write_wrapper';

@@ -3,7 +3,7 @@
 -- failed, and deletes the row.
 --
 -- Several catalogs delete the files of every dropped table, so a table that must keep its files is renamed instead.
--- recovery/dropped_tables.sql tracks those tables.
+-- lake/dropped_tables.sql tracks those tables.
 
 -- Returns the name of a dropped table. A recovered server knows nothing of the drop, so the name depends only on the
 -- previous name and the UUID. The namespace stays the same because catalogs derive privileges from it, and because

@@ -57,3 +57,25 @@ CREATE OR REPLACE FUNCTION coldfront._column_of_alias(p_name text) RETURNS text
 -- Runs a query on the engine's own scans, as a pushed-down query does, but without the undrained changes.
 CREATE OR REPLACE FUNCTION coldfront._scan_lake(p_sql text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_scan_lake_wrapper';
+
+-- Returns the number of a table's data files, their size in bytes, and its sequence number.
+CREATE OR REPLACE FUNCTION coldfront._lake_growth(p_ref text) RETURNS bigint[]
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_growth_wrapper';
+
+-- Returns for each table a value that changes whenever this database commits to it.
+CREATE OR REPLACE FUNCTION coldfront._table_versions() RETURNS TABLE (iceberg_table text, version text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT v.iceberg_table, t.metadata_location
+      FROM coldfront.tiered_views AS v
+      JOIN coldfront_catalog.iceberg_tables AS t
+        ON ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v.iceberg_table)
+     WHERE (SELECT coldfront._lake_is_embedded())
+    UNION ALL
+    SELECT iceberg_table, extract(epoch FROM committed_at)::text FROM coldfront.lake_state
+     WHERE NOT (SELECT coldfront._lake_is_embedded());
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._table_version(p_ref text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT version FROM coldfront._table_versions() WHERE iceberg_table = p_ref;
+$$;

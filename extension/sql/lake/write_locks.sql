@@ -1,17 +1,6 @@
 -- Write serialization. On a single server, the writers of a table queue on a cluster-wide, transaction-level advisory
 -- lock whose key is hashtextextended('coldfront_iceberg:' || reference, 0).
 
-CREATE OR REPLACE FUNCTION coldfront._reject_on_standby() RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF pg_is_in_recovery() THEN
-        RAISE EXCEPTION 'coldfront: cannot modify cold rows on a standby'
-            USING ERRCODE = '25006', HINT = 'Run the statement on the primary.';
-    END IF;
-END
-$$;
-COMMENT ON FUNCTION coldfront._reject_on_standby IS 'Raises an error on a standby';
-
 CREATE OR REPLACE FUNCTION coldfront._claim_iceberg_lock(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_claim_iceberg_lock_wrapper';
 COMMENT ON FUNCTION coldfront._claim_iceberg_lock IS 'Takes the write lock of a table';
@@ -56,15 +45,7 @@ CREATE OR REPLACE FUNCTION coldfront._is_awaited_by_client(p_class oid, p_table 
                        AND (r.oid = c.relowner OR has_table_privilege(r.oid, c.oid, 'SELECT')))));
 $$;
 
--- Locks relations for background work, so that other sessions queue for at most coldfront.lock_queue_ms. It keeps
--- trying for the caller's lock_timeout. With p_is_upgrade, it never queues behind a reader that might still write.
--- It also waits for the users of p_later, which the caller is going to lock while it blocks the others.
-CREATE OR REPLACE FUNCTION coldfront._request_locks(p_relations oid[], p_mode text DEFAULT 'ACCESS EXCLUSIVE',
-                                                    p_is_upgrade boolean DEFAULT false, p_later oid[] DEFAULT '{}')
-    RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_request_locks_wrapper';
-
--- Precedes the removal of a partition. See extension/src/ddl/dump_start.rs.
+-- Precedes the removal of a partition. See extension/src/dump/dump_start.rs.
 CREATE OR REPLACE FUNCTION coldfront._postpone_dumps(p_table oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_postpone_dumps_wrapper';
 
@@ -89,14 +70,6 @@ CREATE OR REPLACE FUNCTION coldfront._readers_that_may_write(p_relation regclass
      WHERE l.relation = p_relation AND l.granted AND l.mode <> 'SIReadLock' AND l.pid <> pg_backend_pid()
        AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database());
 $$;
-
--- Locks one relation exclusively, without recursing to its partitions or underlying tables.
-CREATE OR REPLACE FUNCTION coldfront._lock_relation(p_relation regclass) RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lock_relation_wrapper';
-
--- Like _lock_relation, in ACCESS SHARE mode.
-CREATE OR REPLACE FUNCTION coldfront._share_relation(p_relation regclass) RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_share_relation_wrapper';
 
 -- Makes autovacuum leave the partitions of a table. It yields only to a session that has waited for deadlock_timeout,
 -- which _request_locks never does. This wait blocks neither readers nor writers.
@@ -130,17 +103,14 @@ COMMENT ON FUNCTION coldfront._claim_iceberg_external IS
     'Holds a table''s write lock until the transaction ends, on behalf of a program that commits directly to the '
     'catalog';
 
--- Returns the view of a registered relation. Unlike to_regclass(), this needs no privilege on its schema.
-CREATE OR REPLACE FUNCTION coldfront._view_of(p_entry coldfront.tiered_views) RETURNS regclass
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT c.oid
-      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
-     WHERE n.nspname = p_entry.schema_name AND c.relname = p_entry.table_name;
-$$;
-
 -- Locks a decoupled table against DROP and ALTER TABLE. Everything that uses such a table takes this lock
 -- before its other locks, so that those statements wait for it instead of deadlocking.
 CREATE OR REPLACE FUNCTION coldfront._use_view(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._share_relation(coldfront._view_of(p_entry)) WHERE coldfront._kind(p_entry) <> 'by_partitions';
 $$;
+
+CREATE OR REPLACE FUNCTION coldfront._bakery_armed() RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_bakery_armed_wrapper';
+COMMENT ON FUNCTION coldfront._bakery_armed IS
+    'Returns true if write locks are coordinated with other servers; raises an error if a required setting is missing';

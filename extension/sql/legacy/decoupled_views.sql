@@ -38,8 +38,8 @@ BEGIN
 END
 $$;
 
--- Gives a view of release 0.2.0 a base table. The foreign table becomes that table, with its OID and its definition, and
--- a new one takes its name.
+-- Gives a view of release 0.2.0 a base table. The foreign table becomes that table, with its OID and its definition,
+-- and a new one takes its name.
 CREATE OR REPLACE FUNCTION coldfront._add_base_table(p_view regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning
     SET default_tablespace = '' AS $$

@@ -7,8 +7,8 @@ CREATE OR REPLACE FUNCTION coldfront._legacy_drain(p_ref text, p_node integer) R
                                '.', 'coldfront.drained', nullif(p_node, 0)), ':');
 $$;
 
--- Sets the undrained changes of a table aside if the database comes from a backup of 0.2.0, and its original has drained
--- them since. Those drains have no stamps, so the commit protocol cannot stop before them.
+-- Sets the undrained changes of a table aside if the database comes from a backup of 0.2.0, and its original has
+-- drained them since. Those drains have no stamps, so the commit protocol cannot stop before them.
 CREATE OR REPLACE FUNCTION coldfront._set_drained_rows_aside(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

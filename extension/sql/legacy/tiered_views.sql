@@ -1,5 +1,5 @@
 -- Converts a tiered table of release 0.2.0, which is a view over its hot table and its foreign table. The view keeps
--- its OID and becomes the parent of the hot table. See legacy/conversion.sql and tiering/tier_tree.sql.
+-- its OID and becomes the parent of the hot table. See legacy/conversion.sql and tiering/partitions/tier_tree.sql.
 
 -- The dumps of that release have triggers with these functions, which enforced foreign keys. Until the conversion drops
 -- them, they raise an error.

@@ -9,24 +9,6 @@ CREATE OR REPLACE FUNCTION coldfront._note_compacted(p_ref text, p_version text)
         ON CONFLICT (iceberg_table) DO UPDATE SET version = excluded.version;
 $$;
 
--- Returns for each table a value that changes whenever this database commits to it.
-CREATE OR REPLACE FUNCTION coldfront._table_versions() RETURNS TABLE (iceberg_table text, version text)
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT v.iceberg_table, t.metadata_location
-      FROM coldfront.tiered_views AS v
-      JOIN coldfront_catalog.iceberg_tables AS t
-        ON ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v.iceberg_table)
-     WHERE (SELECT coldfront._lake_is_embedded())
-    UNION ALL
-    SELECT iceberg_table, extract(epoch FROM committed_at)::text FROM coldfront.lake_state
-     WHERE NOT (SELECT coldfront._lake_is_embedded());
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._table_version(p_ref text) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT version FROM coldfront._table_versions() WHERE iceberg_table = p_ref;
-$$;
-
 -- Returns true if automatic maintenance may change a table, which it never may in a copy. An adopted table has the
 -- option "padded", or no token if release 0.1.0 adopted it.
 CREATE OR REPLACE FUNCTION coldfront._is_self_maintained(p_entry coldfront.tiered_views) RETURNS boolean
@@ -208,10 +190,6 @@ END
 $$;
 COMMENT ON FUNCTION coldfront.set_automatic_expiry IS
     'Sets whether the old snapshots of a table move to history files and expire automatically';
-
--- Returns the number of a table's data files, their size in bytes, and its sequence number.
-CREATE OR REPLACE FUNCTION coldfront._lake_growth(p_ref text) RETURNS bigint[]
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_lake_growth_wrapper';
 
 -- The part of coldfront.check() that reports a readable table that grows without bound, or expires too early.
 CREATE OR REPLACE FUNCTION coldfront._check_growth(p_entry coldfront.tiered_views)

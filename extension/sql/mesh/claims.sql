@@ -3,11 +3,6 @@
 -- triggers never raise errors, and each server modifies only its own rows. It does so over the loopback connection to
 -- itself, never in the apply worker's transaction.
 
-CREATE OR REPLACE FUNCTION coldfront._bakery_armed() RETURNS boolean
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_bakery_armed_wrapper';
-COMMENT ON FUNCTION coldfront._bakery_armed IS
-    'Returns true if write locks are coordinated with other servers; raises an error if a required setting is missing';
-
 -- EXECUTE on this function confers the privileges of the role in coldfront.loopback_dsn.
 CREATE OR REPLACE FUNCTION coldfront._loopback(p_sql text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_loopback_wrapper';

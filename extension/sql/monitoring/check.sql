@@ -7,11 +7,6 @@
 CREATE OR REPLACE FUNCTION coldfront._library_version() RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_library_version_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._one_line(p_text text) RETURNS text
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT regexp_replace(p_text, '[\x01-\x1f\x7f-\x9f\u2028\u2029]+', ' ', 'g');
-$$;
-
 -- A name can contain line breaks, and each of its lines would look like a command. Such a name leaves a quote open at
 -- the end of a line.
 CREATE OR REPLACE FUNCTION coldfront._safe_remedy(p_remedy text) RETURNS text
@@ -36,7 +31,7 @@ END
 $$;
 
 -- As a report, a part runs no owner's code, which could delay it or choose the hint of its error.
--- See table/owner_calls.sql.
+-- See common/owner_calls.sql.
 CREATE OR REPLACE FUNCTION coldfront._run_check(p_part text, p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_report';
@@ -104,18 +99,6 @@ $$;
 COMMENT ON FUNCTION coldfront.check(interval) IS
     'Returns the problems of the installation and their remedies, or no rows if there are none. Members of '
     '"pg_monitor" can call it too, but are shown neither the errors of tables nor the values of rows';
-
--- The lake is either embedded, or a REST catalog, which needs both settings.
-CREATE OR REPLACE FUNCTION coldfront._lake_is_configured() RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._lake_is_embedded()
-        OR '' NOT IN (current_setting('coldfront.warehouse'), current_setting('coldfront.catalog_url'));
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._shell_quote(p_text text) RETURNS text
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT '''' || replace(p_text, '''', '''\''''') || '''';
-$$;
 
 CREATE OR REPLACE FUNCTION coldfront._restart_command() RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

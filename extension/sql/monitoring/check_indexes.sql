@@ -51,9 +51,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
        AND NOT pg_is_in_recovery();
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._would_cover(p_index oid) RETURNS boolean
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_would_cover_wrapper';
-
 CREATE OR REPLACE FUNCTION coldfront._verify_index(p_index oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_verify_index_wrapper';
 

@@ -1,39 +1,5 @@
 -- The parts of coldfront.check() that test access to the engine, the catalog and the object store.
 
--- Cancels the running statement after p_ms milliseconds unless _unlimit_wait() is called first. The user's
--- statement_timeout still applies.
-CREATE OR REPLACE FUNCTION coldfront._limit_wait(p_ms integer) RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_limit_wait_wrapper';
-CREATE OR REPLACE FUNCTION coldfront._unlimit_wait() RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_unlimit_wait_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._may_write(p_directory text) RETURNS boolean
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_may_write_wrapper';
-
--- Runs a statement that accesses the lake, for at most p_wait, and returns its error. On success, state is NULL.
-CREATE OR REPLACE FUNCTION coldfront._error_of(p_sql text, p_wait interval, OUT state text, OUT message text,
-                                               OUT detail text, OUT hint text)
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_end timestamptz := clock_timestamp() + p_wait;
-BEGIN
-    PERFORM coldfront._limit_wait(greatest(extract(epoch FROM p_wait) * 1000, 1)::integer);
-    BEGIN
-        EXECUTE p_sql;
-    EXCEPTION WHEN query_canceled THEN
-        IF clock_timestamp() < v_end THEN
-            RAISE;
-        END IF;
-        state := '57014';
-        message := format('the lake did not respond within %s', p_wait);
-    WHEN OTHERS THEN
-        GET STACKED DIAGNOSTICS state = RETURNED_SQLSTATE, message = MESSAGE_TEXT, detail = PG_EXCEPTION_DETAIL,
-        hint = PG_EXCEPTION_HINT;
-    END;
-    PERFORM coldfront._unlimit_wait();
-END
-$$;
-
 -- Returns a statement that fails unless the object store allows listing below a location.
 CREATE OR REPLACE FUNCTION coldfront._store_probe(p_location text) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

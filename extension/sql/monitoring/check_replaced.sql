@@ -128,7 +128,7 @@ BEGIN
 END
 $$;
 
--- See table/owner_calls.sql.
+-- See common/owner_calls.sql.
 CREATE OR REPLACE FUNCTION coldfront.forget_tiering(p_relation regclass) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_call';
 COMMENT ON FUNCTION coldfront.forget_tiering IS

@@ -64,7 +64,7 @@ CREATE OR REPLACE FUNCTION coldfront._do_read_stat_relations() RETURNS SETOF col
     SELECT * FROM coldfront._stat_relations WHERE coldfront._is_shown(schema_name, table_name);
 $$;
 
--- See table/owner_calls.sql.
+-- See common/owner_calls.sql.
 CREATE OR REPLACE FUNCTION coldfront._read_stat_relations() RETURNS SETOF coldfront._stat_relations
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_report';
 

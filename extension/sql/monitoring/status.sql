@@ -4,36 +4,6 @@
 -- the space that today's rows would take in a heap, less the space that they do take. For example, a million rows of
 -- 200 bytes that now take 20 MB in PostgreSQL and 30 MB in Iceberg save 150 MB.
 
--- Estimates the number of rows in a table's own storage. A small heap is counted, and a larger one is sampled until it
--- has been analyzed with rows. The owner can store any number there, but a row takes at least 28 bytes.
-CREATE OR REPLACE FUNCTION coldfront._estimate_hot_rows(p_table regclass) RETURNS bigint
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN reltuples BETWEEN 1 AND bytes / 28 AND bytes > pg_size_bytes('1 MB') THEN reltuples::bigint
-                ELSE (SELECT coalesce(sum(rows), 0)::bigint FROM coldfront._sample_writes(p_table, 128)) END
-      FROM pg_class, pg_relation_size(p_table) AS bytes WHERE oid = p_table;
-$$;
-
--- Estimates the bytes of a row in a heap and its B-tree indexes, for a table that the archiver has not measured.
--- Returns NULL if the table has no statistics, or if its rows are so wide that PostgreSQL would compress them.
-CREATE OR REPLACE FUNCTION coldfront._estimate_row_size(p_foreign_table regclass, p_real_table regclass) RETURNS float8
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH width AS (SELECT attname, stawidth * (1 - stanullfrac) AS bytes
-                     FROM pg_statistic JOIN pg_attribute ON (attrelid, attnum) = (starelid, staattnum)
-                    WHERE starelid = p_foreign_table AND NOT stainherit),
-         -- An entry has 12 bytes of overhead. Other indexes store repeated keys once, and a pointer of 6 bytes for
-         -- each row.
-         entry AS (SELECT CASE WHEN indisunique THEN 12 + sum(bytes) ELSE 6 END AS bytes
-                     FROM pg_index
-                     JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey)
-                     JOIN width USING (attname)
-                    WHERE indrelid = p_real_table AND indpred IS NULL
-                      AND pg_index_has_property(indexrelid, 'index_scan')
-                    GROUP BY indexrelid, indisunique)
-    -- The header of a row and its item pointer take 28 bytes.
-    SELECT 28 + sum(bytes) + (SELECT coalesce(sum(bytes), 0) FROM entry) FROM width
-    HAVING sum(bytes) < 2000 AND min(bytes) >= 0;
-$$;
-
 -- Asks the engine for the size of a cold tier, including its indexes on this server. If that fails, the size is NULL,
 -- and is_late says whether the request timed out.
 CREATE OR REPLACE FUNCTION coldfront._ask_cold_size(p_entry coldfront.tiered_views, p_wait interval, OUT rows bigint,
@@ -256,7 +226,7 @@ BEGIN
 END
 $$;
 
--- See table/owner_calls.sql.
+-- See common/owner_calls.sql.
 CREATE OR REPLACE FUNCTION coldfront.table_status(p_wait interval DEFAULT '5 seconds')
     RETURNS TABLE (relation regclass, hot_period interval, hot_rows bigint, cold_rows bigint, hot_bytes bigint,
                    cold_bytes bigint, saved_bytes bigint, state text)

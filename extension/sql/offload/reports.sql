@@ -31,7 +31,7 @@ EXCEPTION WHEN query_canceled OR OTHERS THEN
 END
 $$;
 
--- The functions with the prefix _do_ implement entry points; see table/owner_calls.sql. They run as their owner,
+-- The functions with the prefix _do_ implement entry points; see common/owner_calls.sql. They run as their owner,
 -- because an administrator may have no privileges on the tables, and return no values of rows.
 CREATE OR REPLACE FUNCTION coldfront._do_bucket_bytes(p_table regclass, p_state text) RETURNS bigint
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

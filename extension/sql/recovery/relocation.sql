@@ -1,8 +1,5 @@
 -- Gives the tables of a default warehouse their new paths after the data directory or the warehouse has moved.
 
-CREATE OR REPLACE FUNCTION coldfront._default_warehouse() RETURNS text
-    LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_default_warehouse_wrapper';
-
 CREATE OR REPLACE FUNCTION coldfront._complete_file(p_name text, p_offset bigint, p_content bytea) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_complete_file_wrapper';
 

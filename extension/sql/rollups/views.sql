@@ -42,14 +42,13 @@ CREATE OR REPLACE FUNCTION coldfront._shows_statistics(p_object oid, p_is_extend
     LANGUAGE c STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', '_shows_statistics_wrapper';
 
 -- Once the view of a rollup has been replaced, its tables can be dropped without it. Their OIDs must not stay, because
--- they can belong to another role's tables after a restore. Release 0.4.0 kept them, so the update calls this too.
+-- they can belong to another role's tables after a restore.
 CREATE OR REPLACE FUNCTION coldfront._forget_dropped_parts() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._unregister_rollup(r.rollup) FROM coldfront.rollup_view AS r
      WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = r.stored_table);
     UPDATE coldfront.rollup_view AS r SET source = 0 WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = r.source);
 $$;
-SELECT coldfront._forget_dropped_parts() WHERE EXISTS (SELECT FROM coldfront.rollup_view);
 
 CREATE OR REPLACE FUNCTION coldfront._used_relations(p_view oid) RETURNS oid[]
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

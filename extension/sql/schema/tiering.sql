@@ -86,7 +86,7 @@ CREATE TABLE IF NOT EXISTS coldfront.archive_watermark (
     updated_at       timestamptz NOT NULL DEFAULT pg_catalog.now(),
     PRIMARY KEY (schema_name, table_name)
 );
--- See tiering/archived_names.sql.
+-- See tiering/partitions/archived_names.sql.
 ALTER TABLE coldfront.archive_watermark
     -- The name and the bounds of each partition that has been archived, until retention has deleted its rows.
     ADD COLUMN IF NOT EXISTS archived_partitions jsonb,
@@ -122,7 +122,7 @@ CREATE TABLE IF NOT EXISTS coldfront.archive_attempt (
     cut_over_at  timestamptz,
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
 );
--- See tiering/attempt_checks.sql.
+-- See tiering/partitions/attempt_checks.sql.
 ALTER TABLE coldfront.archive_attempt
     -- Like row_count, this is measured in the heap, and then follows the changes that are replayed.
     ADD COLUMN IF NOT EXISTS checksum numeric,
@@ -178,7 +178,7 @@ ALTER TABLE coldfront.row_pass
     ADD COLUMN IF NOT EXISTS horizon bigint,
     ADD COLUMN IF NOT EXISTS waiting_since timestamptz,
     ADD COLUMN IF NOT EXISTS waits integer NOT NULL DEFAULT 0,
-    -- How many errors have occurred in a row at one place of the pass. See tiering/lasting_errors.sql.
+    -- How many errors have occurred in a row at one place of the pass. See tiering/rows/lasting_errors.sql.
     ADD COLUMN IF NOT EXISTS errors integer NOT NULL DEFAULT 0,
     ADD COLUMN IF NOT EXISTS errors_at text,
     -- The heap is being shrunk so that there is room for more batches, and the moved rows for which that has been done.
@@ -188,7 +188,7 @@ ALTER TABLE coldfront.row_pass
     ADD COLUMN IF NOT EXISTS cold_changes bigint,
     ADD COLUMN IF NOT EXISTS rows_drained bigint NOT NULL DEFAULT 0,
     -- The blocks up to which shrinking may extend the TOAST table, and an estimate of the due rows that the lake cannot
-    -- store. See tiering/leftovers.sql.
+    -- store. See tiering/rows/leftovers.sql.
     ADD COLUMN IF NOT EXISTS toast_limit bigint,
     ADD COLUMN IF NOT EXISTS rows_unstorable bigint,
     DROP CONSTRAINT IF EXISTS row_pass_phase_check,
@@ -254,12 +254,12 @@ ALTER TABLE coldfront.last_pass ADD COLUMN IF NOT EXISTS succeeded_at timestampt
 UPDATE coldfront.last_pass SET succeeded_at = finished_at
  WHERE succeeded_at IS NULL
    AND (schema_name, table_name) NOT IN (SELECT schema_name, table_name FROM coldfront.archive_failure);
--- What the restore of a dump has yet to bring. See recovery/restore_labels.sql.
+-- What the restore of a dump has yet to bring. See dumps/restore_labels.sql.
 ALTER TABLE coldfront.last_pass ADD COLUMN IF NOT EXISTS awaits_rows boolean NOT NULL DEFAULT false,
                                 ADD COLUMN IF NOT EXISTS awaits_indexes boolean NOT NULL DEFAULT false;
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.last_pass TO coldfront_admin;
 
--- See tiering/write_clock.sql. Transaction IDs mean nothing to another cluster, so these rows are not dumped.
+-- See tiering/rows/write_clock.sql. Transaction IDs mean nothing to another cluster, so these rows are not dumped.
 CREATE TABLE IF NOT EXISTS coldfront.write_clock (
     schema_name name NOT NULL,
     table_name  name NOT NULL,

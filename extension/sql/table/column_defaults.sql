@@ -261,9 +261,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_defaults(p_entry coldfront.tiered_vi
      GROUP BY has_stand_in;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._is_publishing() RETURNS boolean
-    LANGUAGE c AS 'MODULE_PATHNAME', '_is_publishing_wrapper';
-
 -- Whether an Iceberg table without a registry entry may have such defaults. That is a dropped table or, once a client
 -- has renamed a table that may have them, any table in the warehouse. The commits of other tables need no engine.
 CREATE OR REPLACE FUNCTION coldfront._may_have_kept_defaults(p_ref text, p_location text) RETURNS boolean

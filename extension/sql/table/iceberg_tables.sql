@@ -55,21 +55,6 @@ CREATE OR REPLACE FUNCTION coldfront._column_types(p_names text[], p_types text[
 CREATE OR REPLACE FUNCTION coldfront._partition_checks(p_terms text[], p_names text[], p_types text[]) RETURNS text[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_partition_checks_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._table_ref(p_namespace text, p_table text) RETURNS text
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_table_ref_wrapper';
-
-CREATE OR REPLACE FUNCTION coldfront._engine_ident(p_name text) RETURNS text
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_engine_ident_wrapper';
-
--- Maps a name to one that every Iceberg catalog accepts. A name that starts with a letter and contains only lower-case
--- letters, digits and underscores is unchanged. In any other name, special characters are replaced and a hash of the
--- original is appended. The name "main" is mapped too, because the engine has its own schema of that name.
-CREATE OR REPLACE FUNCTION coldfront._lake_name(p_name text) RETURNS text
-    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN p_name ~ '^[a-z][a-z0-9_]*$' AND p_name <> 'main' THEN p_name
-                ELSE 'x' || regexp_replace(lower(p_name), '[^a-z0-9_]', '_', 'g') || '_' || left(md5(p_name), 12) END;
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._drops_lake_table(p_ref text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drops_lake_table_wrapper';
 

@@ -2,30 +2,6 @@
 -- than the table does. extension/src/ddl/part_access.rs calls these functions after the statements that
 -- change who may access a table.
 
--- Leaves a relation with the privileges of its owner only.
-CREATE OR REPLACE FUNCTION coldfront._remove_grants(p_relation regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF EXISTS (SELECT FROM coldfront._privileges_of(p_relation)) THEN
-        PERFORM coldfront._revoke_all(p_relation);
-        PERFORM coldfront._ddl(p_relation, format('GRANT ALL ON %s TO %s', p_relation,
-                                                  (SELECT relowner::regrole FROM pg_class WHERE oid = p_relation)));
-    END IF;
-END
-$$;
-
--- Lists the privileges of all roles but the owner. The column is NULL for those on the whole relation.
-CREATE OR REPLACE FUNCTION coldfront._privileges_of(p_relation regclass)
-    RETURNS TABLE (grantee oid, privilege text, "column" name, is_grantable boolean)
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT g.grantee, g.privilege_type, l.name, g.is_grantable
-      FROM pg_class AS c,
-           LATERAL (SELECT NULL::name, c.relacl UNION ALL
-                    SELECT attname, attacl FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped) l (name, acl),
-           aclexplode(l.acl) AS g
-     WHERE c.oid = p_relation AND g.grantee <> c.relowner;
-$$;
-
 -- Revokes the privileges on a part that their roles do not have on the table. REVOKE cannot name another grantor, so
 -- all privileges are revoked, and the owner grants the others again.
 CREATE OR REPLACE FUNCTION coldfront._confine_grants(p_part regclass, p_table regclass) RETURNS void
@@ -92,33 +68,6 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._protect_copy(p_table regclass, p_copy regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._remove_grants(p_copy), coldfront._copy_row_security(p_table, p_copy);
-$$;
-
--- Returns the name of a table's foreign table. A restore and pg_upgrade can alter the table before the registry has it.
-CREATE OR REPLACE FUNCTION coldfront._foreign_table_of(p_table regclass) RETURNS name
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce(
-        (SELECT foreign_table FROM coldfront.tiered_views WHERE (schema_name, table_name) = (n.nspname, c.relname)),
-        (SELECT min(f.relname) FROM pg_foreign_table JOIN pg_class AS f ON f.oid = ftrelid
-          WHERE (f.relnamespace, f.relowner) = ('coldfront_cold'::regnamespace, c.relowner)
-            AND format('relation=%s.%s', n.nspname, c.relname) = ANY (ftoptions)
-            AND f.relname NOT IN (SELECT foreign_table FROM coldfront.tiered_views)))
-      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = p_table;
-$$;
-
--- Returns the parts of a table: its foreign table, delta and base table, or its two tiers and its capture tables.
-CREATE OR REPLACE FUNCTION coldfront._parts_of(p_table regclass) RETURNS SETOF regclass
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT part FROM coldfront._foreign_table_of(p_table) AS f (name), LATERAL (
-        SELECT unnest(ARRAY[to_regclass(coldfront._cold_name(f.name)), coldfront._delta(f.name),
-                            coldfront._base_table(f.name)])
-        UNION ALL
-        SELECT inhrelid FROM pg_inherits JOIN pg_partitioned_table ON partrelid = inhparent WHERE inhparent = p_table
-        UNION ALL
-        SELECT to_regclass('coldfront_archive.capture_' || a.attempt_id)
-          FROM coldfront.archive_attempt AS a JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
-         WHERE v.foreign_table = f.name) AS p (part)
-     WHERE f.name IS NOT NULL AND part IS NOT NULL;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._confine_parts(p_table regclass) RETURNS void

@@ -112,7 +112,7 @@ BEGIN
 END
 $$;
 
--- This serves only the owner of the table. See table/owner_calls.sql.
+-- This serves only the owner of the table. See common/owner_calls.sql.
 CREATE OR REPLACE FUNCTION coldfront._advise_table(
     p_table regclass, p_hot_period interval, p_min_bytes bigint,
     OUT total_bytes bigint, OUT saved_bytes bigint, OUT time_column name, OUT obstacles text, OUT command text,

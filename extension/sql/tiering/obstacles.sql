@@ -1,15 +1,5 @@
 -- The obstacles to tiering a table. They are listed rather than raised, so that a dry run can name all of them.
 
-CREATE OR REPLACE FUNCTION coldfront._raise_obstacle(p coldfront._obstacle) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF p.hint <> '' THEN
-        RAISE EXCEPTION 'coldfront: %', p.problem USING ERRCODE = p.state, HINT = p.hint;
-    END IF;
-    RAISE EXCEPTION 'coldfront: %', p.problem USING ERRCODE = p.state;
-END
-$$;
-
 -- Returns the error of a check, if it rejects its arguments.
 CREATE OR REPLACE FUNCTION coldfront._obstacle_of(p_check text) RETURNS SETOF coldfront._obstacle
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

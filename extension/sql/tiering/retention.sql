@@ -310,16 +310,6 @@ BEGIN
 END
 $$;
 
--- Returns a key in Iceberg's representation: days, microseconds or the integer itself. Returns NULL for infinity and
--- for uuid.
-CREATE OR REPLACE FUNCTION coldfront._key_number(p_key text, p_type text) RETURNS bigint
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
-    SELECT CASE WHEN p_type = 'uuid' OR p_key IN ('infinity', '-infinity') THEN NULL
-                WHEN coldfront._is_number_type(p_type) THEN p_key::bigint
-                WHEN p_type = 'date' THEN p_key::date - date '1970-01-01'
-                ELSE (extract(epoch FROM p_key::timestamptz) * 1000000)::bigint END;
-$$;
-
 -- Deletes the cold rows that are past the current retention period, and returns their number.
 CREATE OR REPLACE FUNCTION coldfront._expire_cold(p_schema text, p_table text) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$

@@ -1,4 +1,4 @@
--- How much disk space tiering and untiering need, and which way fits. See table/free_space.sql.
+-- How much disk space tiering and untiering need, and which way fits. See lake/free_space.sql.
 
 -- Estimates the cost of the first pass over a table. p_way is "partitions", "copying" for a new heap, or "moving" for
 -- an ordinary pass by rows. The factors are those of docs/reference/performance.md.
@@ -115,10 +115,6 @@ BEGIN
     END IF;
 END
 $$;
-
--- A batch is not made smaller than this for lack of space, because each becomes a file.
-CREATE OR REPLACE FUNCTION coldfront._least_step_bytes() RETURNS float8
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS 'SELECT 2e6::float8';
 
 -- Returns how many of the due rows the next batch of an ordinary pass may move. The rows might not compress at all. The
 -- pass must also be able to return the space of those that it has moved, for which the indexes grow a little.
@@ -264,4 +260,34 @@ BEGIN
     PERFORM coldfront._require_space(NULL, format('bringing back cold rows of %s', coldfront._view_of(p_entry)),
                                      v_bytes, 0, 2 * v_bytes, false);
 END
+$$;
+
+-- Estimates the number of rows in a table's own storage. A small heap is counted, and a larger one is sampled until it
+-- has been analyzed with rows. The owner can store any number there, but a row takes at least 28 bytes.
+CREATE OR REPLACE FUNCTION coldfront._estimate_hot_rows(p_table regclass) RETURNS bigint
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN reltuples BETWEEN 1 AND bytes / 28 AND bytes > pg_size_bytes('1 MB') THEN reltuples::bigint
+                ELSE (SELECT coalesce(sum(rows), 0)::bigint FROM coldfront._sample_writes(p_table, 128)) END
+      FROM pg_class, pg_relation_size(p_table) AS bytes WHERE oid = p_table;
+$$;
+
+-- Estimates the bytes of a row in a heap and its B-tree indexes, for a table that the archiver has not measured.
+-- Returns NULL if the table has no statistics, or if its rows are so wide that PostgreSQL would compress them.
+CREATE OR REPLACE FUNCTION coldfront._estimate_row_size(p_foreign_table regclass, p_real_table regclass) RETURNS float8
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH width AS (SELECT attname, stawidth * (1 - stanullfrac) AS bytes
+                     FROM pg_statistic JOIN pg_attribute ON (attrelid, attnum) = (starelid, staattnum)
+                    WHERE starelid = p_foreign_table AND NOT stainherit),
+         -- An entry has 12 bytes of overhead. Other indexes store repeated keys once, and a pointer of 6 bytes for
+         -- each row.
+         entry AS (SELECT CASE WHEN indisunique THEN 12 + sum(bytes) ELSE 6 END AS bytes
+                     FROM pg_index
+                     JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey)
+                     JOIN width USING (attname)
+                    WHERE indrelid = p_real_table AND indpred IS NULL
+                      AND pg_index_has_property(indexrelid, 'index_scan')
+                    GROUP BY indexrelid, indisunique)
+    -- The header of a row and its item pointer take 28 bytes.
+    SELECT 28 + sum(bytes) + (SELECT coalesce(sum(bytes), 0) FROM entry) FROM width
+    HAVING sum(bytes) < 2000 AND min(bytes) >= 0;
 $$;

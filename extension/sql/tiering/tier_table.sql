@@ -374,7 +374,7 @@ BEGIN
 END
 $$;
 
--- The public procedure has the same arguments. See table/owner_calls.sql.
+-- The public procedure has the same arguments. See common/owner_calls.sql.
 CREATE OR REPLACE PROCEDURE coldfront.tier_table(
     relation regclass, time_column name DEFAULT NULL, hot_period interval DEFAULT NULL,
     retention_period interval DEFAULT NULL, time_unit text DEFAULT NULL, method text DEFAULT NULL,

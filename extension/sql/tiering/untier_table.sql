@@ -1,9 +1,5 @@
 -- The procedure that ends tiering.
 
--- Whether the calling procedure can commit and, without p_when_nested, is the client's whole statement.
-CREATE OR REPLACE FUNCTION coldfront._may_commit(p_when_nested boolean DEFAULT false) RETURNS boolean
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_may_commit_wrapper';
-
 CREATE OR REPLACE FUNCTION coldfront._archiver_key(p_table regclass) RETURNS bigint
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._database_key('coldfront_archiver:' || p_table::oid);

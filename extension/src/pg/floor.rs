@@ -1,4 +1,4 @@
-//! Cancels bulk work that reaches the floor of free space. See `extension/sql/table/free_space.sql`.
+//! Cancels bulk work that reaches the floor of free space. See `extension/sql/lake/free_space.sql`.
 //!
 //! An estimate cannot foresee how well rows compress, nor what others write meanwhile. A timer therefore measures the disks
 //! while the work runs, which covers whatever PostgreSQL writes for it: heaps, indexes, temporary files and the WAL.

@@ -1,4 +1,4 @@
-//! The checks of sessions, roles and tables that `sql/lake/endpoint.sql` needs.
+//! The checks of sessions, roles and tables that `sql/readers/endpoint.sql` needs.
 
 use std::{
     path::Path,

@@ -1,4 +1,4 @@
-//! The functions behind `sql/tiering/first_pass.sql`. Those that change anything are only for its superuser.
+//! The functions behind `sql/tiering/rows/first_pass.sql`. Those that change anything are only for its superuser.
 
 use coldfront_core::sqlstate;
 use pgrx::{

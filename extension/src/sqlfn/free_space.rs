@@ -1,5 +1,5 @@
-//! Measures disks for `extension/sql/table/free_space.sql` and `coldfront.check()`. A relative path is resolved against the
-//! data directory.
+//! Measures disks for `extension/sql/lake/free_space.sql` and `coldfront.check()`. A relative path is resolved against
+//! the data directory.
 
 use std::{
     ffi::CString,

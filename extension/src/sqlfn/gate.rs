@@ -1,4 +1,4 @@
-//! The SQL functions of [the gate](gate). `sql/table/gate.sql` declares them.
+//! The SQL functions of [the gate](gate). `sql/common/gate.sql` declares them.
 
 use coldfront_core::sqlstate;
 use pgrx::{

@@ -1,5 +1,5 @@
 //! Lets the engine verify some local files of one database, on a primary or a standby, and updates what is known about
-//! damaged files. See `sql/recovery/damaged_files.sql`.
+//! damaged files. See `sql/lake/damaged_files.sql`.
 
 use serde_json::json;
 

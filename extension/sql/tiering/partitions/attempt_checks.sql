@@ -1,19 +1,6 @@
 -- What the steps of an archive attempt check before they rely on its row in coldfront.archive_attempt. See "A cutover"
 -- in docs/internals/destructive-steps.md.
 
--- Returns the cutoff of a table that is tiered by partitions. Queries follow the bound of its hot table, of which
--- archive_watermark has only a copy. That copy counts for a view of an earlier release, which has no such bound.
-CREATE OR REPLACE FUNCTION coldfront._cutoff_of(p_schema text, p_table text) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
-    SELECT coalesce(
-        (SELECT btrim(substring(pg_get_expr(c.relpartbound, 0) FROM '^FOR VALUES FROM \((.*)\) TO \(MAXVALUE\)$'), '''')
-           FROM coldfront.tiered_views AS v
-           JOIN pg_namespace AS n ON n.nspname = v.schema_name
-           JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, v.hot_table)
-          WHERE v.schema_name = p_schema AND v.table_name = p_table),
-        (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table));
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._is_same_key(p_key text, p_other text, p_type text) RETURNS boolean
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT NOT coldfront._is_below(p_key, p_other, p_type) AND NOT coldfront._is_below(p_other, p_key, p_type);

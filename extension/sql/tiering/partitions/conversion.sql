@@ -1,4 +1,4 @@
--- Conversion of a partitioned table to a tiered table, and back. tiering/tier_tree.sql describes the result.
+-- Conversion of a partitioned table to a tiered table, and back. tiering/partitions/tier_tree.sql describes the result.
 
 -- Returns the name of the hot table, such as _events for events. Names over 63 bytes are shortened deterministically.
 CREATE OR REPLACE FUNCTION coldfront._hot_name(p_table text) RETURNS name

@@ -4,10 +4,6 @@
 --         _events_cold      a real table, up to the cutoff
 --         _events           the hot table, from the cutoff, with the partition key and the partitions that events had
 
--- Calls one of a few functions, such as _split_tiers or _delete_expired, as a superuser, if the user owns the table.
-CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RETURNS text
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_for_owner_wrapper';
-
 CREATE OR REPLACE FUNCTION coldfront._move_cutoff(p_table oid, p_cutoff text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_move_cutoff_wrapper';
 

@@ -26,18 +26,6 @@ CREATE OR REPLACE FUNCTION coldfront._configured_table(p_config coldfront.partit
     SELECT format('%I.%I', p_config.schema_name, p_config.table_name)::regclass;
 $$;
 
--- Returns a table's leaf partitions, or the table itself. This takes no locks.
-CREATE OR REPLACE FUNCTION coldfront._leaf_tables(p_table regclass) RETURNS SETOF regclass
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH RECURSIVE tree AS (SELECT oid, relkind FROM pg_class WHERE oid = p_table
-                            UNION ALL
-                            SELECT c.oid, c.relkind
-                              FROM tree
-                              JOIN pg_inherits ON inhparent = tree.oid AND tree.relkind = 'p'
-                              JOIN pg_class AS c ON c.oid = inhrelid)
-    SELECT oid::regclass FROM tree WHERE relkind <> 'p' ORDER BY oid;
-$$;
-
 -- Returns the total size of those tables for a report, or NULL if one of them is locked.
 CREATE OR REPLACE FUNCTION coldfront._unlocked_size(p_table regclass) RETURNS numeric
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
@@ -46,15 +34,6 @@ BEGIN
 EXCEPTION WHEN lock_not_available THEN
     RETURN NULL;
 END
-$$;
-
--- Returns the tables of which one is a partition or a child, at any depth.
-CREATE OR REPLACE FUNCTION coldfront._ancestors(p_table regclass) RETURNS SETOF regclass
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH RECURSIVE tree (oid) AS (SELECT inhparent FROM pg_inherits WHERE inhrelid = p_table
-                                  UNION
-                                  SELECT inhparent FROM tree JOIN pg_inherits ON inhrelid = tree.oid)
-    SELECT oid::regclass FROM tree;
 $$;
 
 -- Returns the table, or those of its partitions, that are tiered by rows.
@@ -73,17 +52,6 @@ CREATE OR REPLACE FUNCTION coldfront._row_lifecycle(p_table regclass) RETURNS co
            coldfront._lifecycle_of(relation) AS p
      WHERE p.time_column IS NOT NULL
      ORDER BY distance LIMIT 1;
-$$;
-
--- Returns the type of a column without its modifier, or the base type if that is a domain.
-CREATE OR REPLACE FUNCTION coldfront._base_type_of(p_table regclass, p_column name) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
-    WITH RECURSIVE types (type, depth) AS (
-        SELECT atttypid, 0 FROM pg_attribute
-         WHERE (attrelid, attname) = (p_table, p_column) AND attnum > 0 AND NOT attisdropped
-        UNION ALL
-        SELECT typbasetype, depth + 1 FROM types JOIN pg_type ON oid = type AND typtype = 'd')
-    SELECT format_type(type, NULL) FROM types ORDER BY depth DESC LIMIT 1;
 $$;
 
 -- Returns the type of the cutoffs for a time column.
@@ -119,16 +87,6 @@ CREATE OR REPLACE FUNCTION coldfront._row_cutoff(p_config coldfront.partition_co
            ELSE coldfront._key_at(date_trunc(coldfront._period_unit(p_config.period), now() - p_config.hot_period),
                                   coldfront._time_type(coldfront._configured_table(p_config), p_config.time_column),
                                   p_config) END;
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._is_below(p_key text, p_other text, p_type text) RETURNS boolean
-    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_is_below boolean;
-BEGIN
-    EXECUTE format('SELECT $1::%1$s < $2::%1$s', p_type) INTO v_is_below USING p_key, p_other;
-    RETURN v_is_below;
-END
 $$;
 
 -- Returns the cutoff that a lifecycle calls for, if the table or partition has a higher one. The lake does not record

@@ -1,7 +1,8 @@
 //! Refuses to remove a partition by a name whose rows have been archived.
 //!
 //! The archiver drops a partition once its rows are cold. An application's `DROP TABLE IF EXISTS` would then succeed, and keep
-//! the rows that it was meant to delete. `sql/tiering/partitions/archived_names.sql` records the names and makes the decision.
+//! the rows that it was meant to delete. `sql/tiering/partitions/archived_names.sql` records the names and makes the
+//! decision.
 
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};

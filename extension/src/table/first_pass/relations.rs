@@ -1,4 +1,5 @@
-//! The tables that a first pass keeps in the schema `coldfront_archive`. `sql/tiering/first_pass.sql` creates and drops them.
+//! The tables that a first pass keeps in the schema `coldfront_archive`. `sql/tiering/rows/first_pass.sql` creates and
+//! drops them.
 
 use std::ops::RangeInclusive;
 
