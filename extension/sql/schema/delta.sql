@@ -37,7 +37,8 @@ CREATE INDEX IF NOT EXISTS row_version_number ON coldfront.row_version (relation
 ALTER TABLE coldfront.row_version ENABLE ROW LEVEL SECURITY;
 COMMENT ON TABLE coldfront.row_version IS 'The xmin of the rows that have moved to the lake most recently';
 
--- See extension/src/table/indexes/description.rs. The library reads the columns by position, and dumps omit the rows.
+-- See extension/src/table/indexes/description.rs. The library reads the columns by position, and dumps omit the
+-- rows.
 CREATE TABLE IF NOT EXISTS coldfront.index_origin (
     index  oid PRIMARY KEY,
     file   oid NOT NULL,

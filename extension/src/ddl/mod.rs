@@ -8,6 +8,7 @@ pub mod alter_type;
 pub mod analyze;
 pub mod call;
 pub mod copy;
+pub mod create_index;
 pub mod create_table;
 pub mod dependencies;
 pub mod drops;

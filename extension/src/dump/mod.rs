@@ -5,6 +5,7 @@ pub mod dump_catalogs;
 pub mod dump_reads;
 pub mod dump_start;
 pub mod restore_labels;
+pub mod restore_loads;
 
 use std::cell::RefCell;
 

@@ -4,7 +4,6 @@ mod detach;
 pub mod new_constraints;
 pub mod owner;
 pub mod rename;
-mod unlogged;
 mod updated_cold_rows;
 mod virtual_columns;
 
@@ -13,10 +12,9 @@ use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
 
 use super::{
     affected_tables,
-    alter_type::enum_labels,
     call::call,
-    create_table::new_tables::OPTIONS,
-    drops, guard,
+    create_table::new_tables::{self, HAS_COLD_ROWS, has_mark},
+    guard,
     lake_changes::{
         cold_constraints::{has_invalid_index, is_being_restored},
         require_shared_rows,
@@ -27,116 +25,36 @@ use super::{
 };
 use crate::{
     catalog::{
-        real_tables,
         table::Table,
         table_changes::{self, Change, Options},
     },
     convert::relabel,
-    delta::{self, bulk},
-    error::{Error, OrRaise},
-    gucs, mesh,
-    pg::{
-        catalog, config,
-        handles::OpenRel,
-        locks, node, privilege,
-        tree::{List, Tree},
-        xact,
-    },
-    table,
+    error::Error,
+    gucs,
+    pg::{catalog, locks, node, tree::Tree},
 };
 
-/// The storage option that marks a real table in a dump. PostgreSQL would reject it, so it is taken out of each statement.
-const HAS_COLD_ROWS: &str = "has_cold_rows";
-
-pub fn has_mark(options: List<pg_sys::DefElem>) -> bool {
-    options.iter().any(is_mark)
-}
-
-fn is_mark(option: Tree<pg_sys::DefElem>) -> bool {
-    option.defname() == HAS_COLD_ROWS
-}
-
-/// Takes ColdFront's options out of those of CREATE TABLE, and returns the rest.
-pub fn before_create(options: List<pg_sys::DefElem>) -> Vec<Tree<pg_sys::DefElem>> {
-    let mut layout = Layout::default();
-    // Outside a restore, the option comes from a definition that was copied for a new table.
-    let has_cold_rows = has_mark(options) && (table::is_loading_dump() || config::is_binary_upgrade());
-    let others = layout.take(options, false).into_iter().filter(|option| !is_mark(*option));
-    OPTIONS.set(Some(Options { has_cold_rows, partition_by: layout.partition_by, sort_by: layout.sort_by }));
-    others.collect()
-}
-
-/// Returns the real table that a statement names, if the user owns it.
-fn owned(range: Option<Tree<pg_sys::RangeVar>>) -> Option<pg_sys::Oid> {
-    let table = syntax::resolve(range);
-    (real_tables::is_real_table(table) && privilege::owns_relation(table, privilege::current_user())).then_some(table)
-}
-
-pub fn handle(plan: &mut Plan) {
-    let statement = plan.utility();
-    drops::prepare(statement);
-    match statement.tag() {
-        Tag::T_AlterTableStmt => {
-            let alter = statement.expect_kind::<pg_sys::AlterTableStmt>();
-            settle_bulk_writes(alter.relation());
-            for command in alter.cmds() {
-                if command.subtype() == At::AT_AttachPartition {
-                    settle_bulk_writes(Some(command.partition().name()));
-                } else if command.subtype() == At::AT_DetachPartition {
-                    detach::prepare(alter.relation(), command.partition());
-                }
-            }
-            before_alter(plan);
-        }
-        Tag::T_IndexStmt => {
-            let index = statement.expect_kind::<pg_sys::IndexStmt>();
-            settle_bulk_writes(index.relation());
-            if index.unique()
-                && index.concurrent()
-                && let Some(name) = index.relation()
-                && owned(Some(name)).is_some()
-                && !can_build_concurrently()
-            {
-                pgrx::notice!("coldfront: writes to {} wait until the unique index is complete", name.relname());
-                plan.edit::<pg_sys::IndexStmt>().set_concurrent(false);
-            }
-        }
-        Tag::T_AlterEnumStmt => enum_labels::prepare(statement.expect_kind()),
-        Tag::T_CreateTrigStmt => refuse_repack(statement.expect_kind()),
-        Tag::T_CopyStmt if table::is_loading_dump() => refuse_partial_restore(statement.expect_kind()),
-        Tag::T_TruncateStmt if restore_session::is_restoring() => skip_truncate_of_restore(plan),
-        _ => {}
-    }
-}
-
-/// A concurrent build cannot wait for the writers on other servers. PostgreSQL would reject it in a transaction block or a
-/// function, where earlier releases have accepted it.
-fn can_build_concurrently() -> bool {
-    // SAFETY: the function only reads the state of the transaction.
-    let is_in_block =
-        unsafe { pg_sys::IsInTransactionBlock(xact::is_running(pg_sys::CommandTag::CMDTAG_CREATE_INDEX)) };
-    !is_in_block && !mesh::is_member()
-}
-
-/// A pending bulk write has neither index entries nor new columns.
-fn settle_bulk_writes(range: Option<Tree<pg_sys::RangeVar>>) {
-    let table = if bulk::has_pending() { syntax::resolve(range) } else { return };
-    if matches!(catalog::relation_kind(table), b'r' | b'p') {
-        for delta in
-            affected_tables::of(table, pg_sys::NoLock).filter_map(Table::foreign_table_of).filter_map(delta::of)
-        {
-            xact::with_snapshot(|| bulk::settle(delta)).or_raise();
+/// Runs before every ALTER TABLE, which may reach a real table as a partition of the table that it names.
+pub fn prepare(plan: &mut Plan) {
+    let alter = plan.utility().expect_kind::<pg_sys::AlterTableStmt>();
+    affected_tables::settle_bulk_writes(alter.relation());
+    for command in alter.cmds() {
+        if command.subtype() == At::AT_AttachPartition {
+            affected_tables::settle_bulk_writes(Some(command.partition().name()));
+        } else if command.subtype() == At::AT_DetachPartition {
+            detach::prepare(alter.relation(), command.partition());
         }
     }
+    prepare_commands(plan);
 }
 
-fn before_alter(plan: &mut Plan) {
+fn prepare_commands(plan: &mut Plan) {
     let original = plan.utility().expect_kind::<pg_sys::AlterTableStmt>();
-    let table = owned(original.relation());
+    let table = affected_tables::owned(original.relation());
     if restore_session::is_restoring() {
         skip_validation(plan, syntax::resolve(original.relation()));
     }
-    OPTIONS.take();
+    new_tables::take_options();
     updated_cold_rows::drain(original);
     prepare_type_changes(plan);
     let Some(table) = table else { return };
@@ -162,7 +80,7 @@ fn before_alter(plan: &mut Plan) {
         )
         .raise();
     }
-    unlogged::convert_to_heap(table, alter);
+    convert_to_heap(table, alter);
     // An index build would reject duplicates in the heap part before its key could become unchecked.
     if gucs::tables::unchecked_keys() && commands.iter().any(|command| command.subtype() == At::AT_AddConstraint) {
         call::<()>(table, "SELECT coldfront._drain($2) WHERE $1 IS NOT NULL", &[foreign_table.into()]);
@@ -198,6 +116,34 @@ fn before_alter(plan: &mut Plan) {
         }
         let Layout { partition_by, sort_by } = layout;
         table_changes::note(table, Change::Options(Options { has_cold_rows: true, partition_by, sort_by }));
+    }
+}
+
+/// Adds SET ACCESS METHOD heap to a statement that makes a real table unlogged. The statement must be a private copy.
+///
+/// A crash cannot empty an Iceberg table. `CREATE UNLOGGED TABLE` likewise ignores `default_table_access_method = iceberg`.
+fn convert_to_heap(table: pg_sys::Oid, alter: Tree<pg_sys::AlterTableStmt>) {
+    let has = |kind| alter.cmds().iter().any(|it| it.subtype() == kind);
+    if !has(At::AT_SetUnLogged) || has(At::AT_SetAccessMethod) {
+        return;
+    }
+    let Some(entry) = Table::find(table) else { return };
+    let name = catalog::qualified_name(entry.view());
+    // The history may not fit on the server, and nobody tiers rows that a crash may delete.
+    if entry.keeps_hot_rows() || entry.has_hot_table() {
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: cannot make tiered table {name} unlogged"),
+            "Move its cold rows back with coldfront.untier_table() first. A crash then deletes them too.",
+        )
+        .raise();
+    }
+    pgrx::notice!("coldfront: converting {name} to a heap table, because an Iceberg table cannot be unlogged");
+    // SAFETY: the command is new, and the statement is a copy.
+    unsafe {
+        let command = node::make::<pg_sys::AlterTableCmd>();
+        ((*command).subtype, (*command).name) = (At::AT_SetAccessMethod, node::c_string("heap"));
+        (*alter.as_ptr()).cmds = pg_sys::lappend(alter.cmds().as_ptr(), command.cast());
     }
 }
 
@@ -314,50 +260,5 @@ fn skip_validation<'a>(plan: &mut Plan<'a>, table: pg_sys::Oid) {
     };
     if foreign_keys(plan.utility().expect_kind()).next().is_some() {
         foreign_keys(plan.edit()).for_each(|constraint| constraint.set_skip_validation(true));
-    }
-}
-
-/// pg_repack copies all rows with a query and exchanges the storage, which would duplicate the cold rows.
-fn refuse_repack(trigger: Tree<pg_sys::CreateTrigStmt>) {
-    let repacked = owned(trigger.relation()).filter(|_| trigger.trigname() == "repack_trigger");
-    if let Some(table) = repacked {
-        let message = format!("coldfront: cannot use pg_repack on {}", catalog::qualified_name(table));
-        Error::refused(
-            sqlstate::FEATURE_NOT_SUPPORTED,
-            message,
-            "Call coldfront.shrink_hot_tier() for a tiered table, or use VACUUM FULL, which does not rewrite the cold rows.",
-        )
-        .raise();
-    }
-}
-
-/// A dump of single tables has neither their cold rows nor the objects that refer to them.
-fn refuse_partial_restore(copy: Tree<pg_sys::CopyStmt>) {
-    let table = syntax::resolve(copy.relation());
-    let is_unbound = copy.is_from() && real_tables::is_real_table(table) && Table::foreign_table_of(table).is_none();
-    if is_unbound && call(table, "SELECT coldfront._awaits_registry($1::pg_catalog.regclass)", &[]) != Some(true) {
-        Error::refused(
-            sqlstate::NOT_IN_PREREQUISITE_STATE,
-            format!(
-                "coldfront: cannot restore {}, because the dump lacks its cold rows",
-                catalog::qualified_name(table)
-            ),
-            "Restore a dump of the whole database, or export the table with COPY TO. If --clean has just dropped the \
-             table, coldfront.dropped_tables lists it.",
-        )
-        .raise();
-    }
-}
-
-/// A parallel restore truncates each new table before it loads it, which must not remove the original's cold rows.
-fn skip_truncate_of_restore(plan: &mut Plan) {
-    let truncate = plan.utility().expect_kind::<pg_sys::TruncateStmt>();
-    if let Some([range]) = truncate.relations().exactly()
-            && let Some(table) = owned(Some(range)).filter(|_| !range.inh())
-            && OpenRel::briefly(table, pg_sys::AccessShareLock).get().blocks() == 0
-            // Another worker may load the registry while the statement runs.
-            && is_being_restored(table)
-    {
-        plan.skip();
     }
 }

@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 
 use super::new_tables;
 use crate::{
-    ddl::{alter_table, analyze, layout::Layout, plan::Plan},
+    ddl::{analyze, layout::Layout, plan::Plan},
     mesh,
     pg::{catalog, config, node::c_string, tree::Tree},
 };
@@ -45,7 +45,7 @@ pub fn handle(plan: &mut Plan) {
     let is_table = is_plain || utility.is::<pg_sys::CreateStmt>();
     let is_parent = utility.downcast::<pg_sys::CreateStmt>().is_some_and(|create| create.partspec().is_some());
     // A mesh cannot share partitions and inheritance children.
-    let takes_default = alter_table::has_mark(options)
+    let takes_default = new_tables::has_mark(options)
         || (is_permanent && (is_plain || (is_table && !mesh::is_member())) && !is_internal(relation));
     plan.statement = statement;
     if named.is_none() && !takes_default {
@@ -56,7 +56,7 @@ pub fn handle(plan: &mut Plan) {
     }
     // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
     if !is_parent {
-        set_storage(utility, named.as_deref(), alter_table::before_create(options));
+        set_storage(utility, named.as_deref(), new_tables::before_create(options));
     }
 }
 

@@ -12,11 +12,14 @@ use pgrx::{pg_extern, pg_sys};
 
 use crate::{
     catalog::{own_tables, real_tables, registry},
+    ddl::affected_tables,
     error::Error,
     pg::{
         catalog,
         handles::{OpenRel, Snapshot},
-        inval, syscache, tuples, xact,
+        inval, syscache,
+        tree::Tree,
+        tuples, xact,
     },
     rollup,
 };
@@ -83,4 +86,18 @@ fn was_exchanged(table: pg_sys::Oid) -> bool {
 /// Rows leave the heap part of a real table without being decoded, and a copy of it would include the cold rows.
 fn is_protected(table: pg_sys::Oid) -> bool {
     own_tables::is_own(table) || real_tables::is_real_table(table) || rollup::published::is_withheld(table)
+}
+
+/// pg_repack copies all rows with a query and exchanges the storage, which would duplicate the cold rows.
+pub fn refuse_repack(trigger: Tree<pg_sys::CreateTrigStmt>) {
+    let repacked = affected_tables::owned(trigger.relation()).filter(|_| trigger.trigname() == "repack_trigger");
+    if let Some(table) = repacked {
+        let message = format!("coldfront: cannot use pg_repack on {}", catalog::qualified_name(table));
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            message,
+            "Call coldfront.shrink_hot_tier() for a tiered table, or use VACUUM FULL, which does not rewrite the cold rows.",
+        )
+        .raise();
+    }
 }

@@ -9,20 +9,22 @@ use crate::{
     catalog_queries::current_catalogs,
     ddl::{
         alter_table::{self, new_constraints, owner::NewOwner, rename},
-        alter_type, analyze,
+        alter_type::{self, enum_labels},
+        analyze,
         copy::{self, files},
+        create_index,
         create_table::{like, using_iceberg},
-        extension_locks,
-        guard::{self, list_partitions, rights, views},
+        drops, extension_locks,
+        guard::{self, list_partitions, rights, storage_exchange, views},
         locks_before_snapshot,
         plan::Plan,
-        replication, rollups, tiered_tables,
+        replication, restore_session, rollups, tiered_tables,
     },
-    dump::{self, dump_reads, restore_labels},
+    dump::{self, dump_reads, restore_labels, restore_loads},
     engine::session,
     error::OrRaise,
     pg::{config, tree::Tree, xact},
-    watermark,
+    table, watermark,
 };
 
 /// Runs the handlers. Returns null if the statement needs no special handling.
@@ -138,7 +140,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
     if let Some(drop) = node.downcast::<pg_sys::DropStmt>() {
         extension_locks::before_drop(drop);
     }
-    alter_table::handle(&mut plan);
+    prepare_real_tables(&mut plan);
     if plan.is_done {
         return plan;
     }
@@ -197,4 +199,20 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
         guard::refuse_attached("rule", create.relation());
     }
     plan
+}
+
+/// Adjusts the statements that change or drop real tables.
+fn prepare_real_tables(plan: &mut Plan) {
+    use pg_sys::NodeTag as Tag;
+    let statement = plan.utility();
+    drops::prepare(statement);
+    match statement.tag() {
+        Tag::T_AlterTableStmt => alter_table::prepare(plan),
+        Tag::T_IndexStmt => create_index::prepare(plan),
+        Tag::T_AlterEnumStmt => enum_labels::prepare(statement.expect_kind()),
+        Tag::T_CreateTrigStmt => storage_exchange::refuse_repack(statement.expect_kind()),
+        Tag::T_CopyStmt if table::is_loading_dump() => restore_loads::refuse_partial_restore(statement.expect_kind()),
+        Tag::T_TruncateStmt if restore_session::is_restoring() => restore_loads::skip_truncate_of_restore(plan),
+        _ => {}
+    }
 }

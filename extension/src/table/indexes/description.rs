@@ -11,7 +11,7 @@ use pgrx::pg_sys::{self, Datum, Oid};
 use super::{
     encoding::End,
     expressions::{self, Expressions},
-    observations, origin,
+    observations,
     part::Part,
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
         inval,
         memory::in_temporary_context,
         tree::Tree,
-        types,
+        tuples, types,
     },
     scan::output::Output,
     table::{lake::Lake, scan::comparisons},
@@ -328,7 +328,7 @@ impl Indexes {
         // Keys are computed without the session's search path, under which a name could mean something else.
         (!(basis.gaps.reads_any_setting || basis.gaps.follows_search_path)).then_some(())?;
         // On a heap, a rebuild brings an index up to date with whatever its functions read.
-        let build = basis.gaps.is_opaque.then(|| origin::of(index));
+        let build = basis.gaps.is_opaque.then(|| origin_of(index));
         let identity = format!("{:016x} {build:?}", basis.fingerprint);
         let (expressions, [failed_at, interrupted_at, delegated_at]) = (expressions.clone(), <[_; 3]>::default());
         let computed = Computed { expressions, inputs, basis, failed_at, interrupted_at, delegated_at };
@@ -344,4 +344,15 @@ fn attributes(parts: &[Part], all: &Expressions) -> Vec<i16> {
     found.sort_unstable();
     found.dedup();
     found
+}
+
+/// Identifies the build that has filled an index.
+///
+/// Whatever gives the index of a heap table new contents also gives it a new file. That number goes through the WAL and obeys
+/// a rollback. The archiver rebuilds indexes only to shrink them, so it records which earlier file the new one continues.
+fn origin_of(index: Rel<'_>) -> u32 {
+    let (oid, file) = (index.oid(), index.class().relfilenode);
+    let origins = Some(Oid::from(catalog::relation_oid("coldfront", "index_origin"))).filter(|it| *it != Oid::INVALID);
+    let read = |row: &tuples::Row| ((row.oid(1), row.oid(2)) == (oid, file)).then(|| row.oid(3));
+    origins.and_then(|table| tuples::all(table, read).into_iter().flatten().next()).unwrap_or(file).to_u32()
 }

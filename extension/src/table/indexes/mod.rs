@@ -18,7 +18,6 @@ pub mod gin;
 pub mod job;
 pub(super) mod keys;
 pub mod observations;
-mod origin;
 mod part;
 pub mod ranges;
 pub mod read_ahead;
