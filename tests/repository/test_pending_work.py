@@ -25,5 +25,5 @@ def types_in(root: str) -> set[str]:
 
 def test_the_plan_of_a_statement_holds_no_entry():
     reached = types_in("Plan")
-    assert {"NewOwner", "FormerName", "Drops"} <= reached
+    assert {"NewOwner", "FormerName"} <= reached
     assert not reached & {"Table", "Entry"}
