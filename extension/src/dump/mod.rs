@@ -1,4 +1,29 @@
-//! Handlers for the statements that pg_dump sends, and for those in its output. See docs/internals/dumps.md.
+//! Dumps and restores: the statements that pg_dump sends, and those in its output. `docs/internals/dumps.md` describes
+//! the forms of a dump. pg_dump has no interface for extensions, so the server adjusts what it answers.
+//!
+//! # Invariants
+//!
+//! * **Being pg_dump grants nothing.** The server recognizes that program by the settings of its session and by its
+//!   read-only transaction, and any role can imitate those. The same goes for a restore, so a check is skipped only for
+//!   [an administrator's](crate::ddl::restore_session::is_restoring).
+//! * **A dump has each row once.** A table is dumped either as a heap table with all its rows, or as its parts. In the
+//!   second case, the real table shows only its heap part, and the foreign table only the cold rows.
+//! * **Only the plain read of a part sees a table without its cold rows.** Otherwise a role that imitates pg_dump could
+//!   hide them from views, functions, policies or keys.
+//! * **A label is data.** Anyone can write the statement that says how a table was tiered, and a superuser's code
+//!   converts the table.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | [`dump_start`] | Keeping archive passes from removing partitions while pg_dump starts |
+//! | [`dump_catalogs`] | What pg_dump reads in the catalogs |
+//! | [`dump_reads`] | Its reads of rows |
+//! | [`restore_labels`] | Turning a restored heap table into a cold table again |
+//! | [`restore_loads`] | COPY and TRUNCATE of a real table during a restore |
+//! | [`cleaned_tables`] | The parts that `pg_restore --clean` leaves behind |
+//!
+//! [`handle`] sees the statements of both before the ordinary handlers do. [`crate::table::access`] sends restored cold
+//! rows to data files.
 
 mod cleaned_tables;
 pub mod dump_catalogs;

@@ -1,7 +1,7 @@
 //! Lets the maintenance of other tables go on beside a worker that has overstayed its turn.
 //!
 //! A pass pauses after a minute, but only between its steps. The build of an index, a VACUUM or the batch of a rollup cannot
-//! be divided, and can take hours. Its worker then *steps aside*: the launcher starts a successor for the remaining stages of
+//! be divided, and can take hours. Its worker then *steps aside*: the launcher starts a replacement for the remaining stages of
 //! that visit, and goes on with its rounds. Their workers skip the table or the rollup, which is locked. A worker steps aside
 //! sooner if the time goes to an owner's functions, which then have [a place for long work](crate::pg::deadline::record).
 
@@ -39,7 +39,7 @@ struct Aside {
     workers: [AtomicI32; 2],
     /// The process ID of the latest worker, while it refreshes rollups.
     refreshing: AtomicI32,
-    /// The work of a successor, as returned by [`handover`], or zero.
+    /// The work of a replacement, as returned by [`handover`], or zero.
     handover: AtomicU64,
 }
 
@@ -76,7 +76,7 @@ fn is_late(elapsed: Duration) -> bool {
     elapsed > TIME_MAX.min(naptime() * ROUNDS_MAX)
 }
 
-/// Tells the launcher whether it must start a successor instead of waiting for a worker. One that is refreshing a rollup cannot
+/// Tells the launcher whether it must start a replacement instead of waiting for a worker. One that is refreshing a rollup cannot
 /// step aside by itself. If it is merely late, it leaves the second slot to other work.
 pub fn hands_over(pid: i32, database: Oid, elapsed: Duration) -> bool {
     let has_long_refresh = || {
@@ -125,8 +125,8 @@ fn end_refresh() {
     _ = ASIDE.get().refreshing.compare_exchange(own_pid(), 0, SeqCst, SeqCst);
 }
 
-/// Whether the remaining stages belong to a successor. A worker that the launcher has not noticed yet returns to the round.
-pub fn has_successor() -> bool {
+/// Whether the remaining stages belong to a replacement. A worker that the launcher has not noticed yet returns to the round.
+pub fn has_replacement() -> bool {
     !replace(-own_pid(), 0) && aside().any(|pid| pid == own_pid())
 }
 

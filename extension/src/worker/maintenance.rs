@@ -51,7 +51,7 @@ fn maintain(first: Stage) -> Result<(), String> {
     for (stage, name, due, record_failure) in PROGRAMS {
         if stage >= first
             && !is_shutting_down()
-            && !long_pass::has_successor()
+            && !long_pass::has_replacement()
             && ask(due)?
             && let Err(cause) = program::run(name, is_enabled)
         {

@@ -2,7 +2,7 @@
 //!
 //! That code can turn its error into a FATAL one, or ignore the cancellation until the worker has to be terminated. Every later
 //! worker would meet the same object first, so the work of the other owners would never be done. A worker therefore notes its
-//! current object in shared memory. If it ends with such a note, the launcher starts a *successor*, which records the failure
+//! current object in shared memory. If it ends with such a note, the launcher starts a *replacement*, which records the failure
 //! and continues with the next object.
 
 use std::{
@@ -16,7 +16,7 @@ use crate::pg::process;
 
 /// The jobs are numbered from zero.
 pub const JOB_COUNT: usize = 8;
-/// The failure that a successor records.
+/// The failure that a replacement records.
 pub const CAUSE: &str = "the worker was terminated during this work; see the server log";
 
 /// For each job, the OID of a database in the upper half and that of an object in the lower half, or zero.
@@ -30,7 +30,7 @@ static NOTES: PgAtomic<Notes> = unsafe { PgAtomic::new(c"coldfront restarts") };
 
 thread_local! {
     static OWN_JOB: Cell<usize> = const { Cell::new(0) };
-    /// The object at which this worker's predecessor ended.
+    /// The object at which the previous worker ended.
     static FATAL_OBJECT: Cell<Option<Oid>> = const { Cell::new(None) };
 }
 
@@ -45,19 +45,19 @@ fn decode(note: u64) -> Option<(Oid, Oid)> {
     (note != 0).then(|| (((note >> 32) as u32).into(), (note as u32).into()))
 }
 
-/// Returns the database that needs a successor, after the worker of a job has ended.
+/// Returns the database that needs a replacement, after the worker of a job has ended.
 pub(super) fn unfinished_database(job: usize) -> Option<Oid> {
     decode(NOTES.get().0[job].load(SeqCst)).map(|(database, _)| database)
 }
 
-/// Takes over the note of the predecessor. A worker does this before anything can fail, so that no note is followed twice.
+/// Takes over the note of the previous worker. A worker does this before anything can fail, so that no note is followed twice.
 pub(super) fn inherit(job: usize, database: Oid) {
     let note = decode(NOTES.get().0[job].swap(0, SeqCst));
     OWN_JOB.set(job);
     FATAL_OBJECT.set(note.filter(|(noted, _)| *noted == database).map(|(_, object)| object));
 }
 
-/// Returns the object at which the predecessor ended, and the objects that it did not reach. If that object has left the
+/// Returns the object at which the previous worker ended, and the objects that it did not reach. If that object has left the
 /// list, the others wait for the next round, so that a round always ends.
 pub(super) fn resume(objects: &[Oid]) -> (Option<Oid>, &[Oid]) {
     let Some(fatal) = FATAL_OBJECT.take() else { return (None, objects) };

@@ -34,7 +34,7 @@ fn refresh_each() -> Result<bool, String> {
     })?;
     let Some(views) = views else { return Ok(true) };
     let (fatal, remaining) = match restarts::resume(&views) {
-        // The predecessor has not ended, but stepped aside.
+        // The previous worker has not ended, but stepped aside.
         (Some(view), _) if !(locks::try_session(turn_key(view)) && locks::release_session(turn_key(view))) => {
             (None, &*views)
         }

@@ -1,4 +1,8 @@
-//! Adjusts the statements that create or change real tables before PostgreSQL runs them.
+//! ALTER TABLE, before PostgreSQL runs it. [`prepare`] refuses what the cold rows cannot follow, takes ColdFront's
+//! options out of the statement, and notes what a change of type means for the cold rows.
+//!
+//! The Iceberg table gets its new definition when the statement has ended, in [`super::lake_changes`]. On a table that
+//! is tiered by partitions, [`super::tiered_tables`] first decides which relation the statement is for.
 
 mod detach;
 pub mod new_constraints;

@@ -1,5 +1,8 @@
 //! Rewrites COPY TO of a read-only or a tiered table to use a query, because PostgreSQL copies neither a view nor a
 //! partitioned table.
+//!
+//! [`files`] handles the formats and locations that PostgreSQL lacks. The rows of an ordinary COPY FROM go through [the
+//! access method](crate::table::access).
 
 pub mod files;
 

@@ -1,7 +1,5 @@
 //! `CREATE TABLE … USING iceberg [WITH (partition_by = 'month(ts), a')]`, including the LIKE and AS forms. Applications that
 //! cannot emit USING get the same result from a plain CREATE TABLE if `default_table_access_method` is `iceberg`.
-//!
-//! The result is a real table ([`crate::ddl::lake_changes`]).
 
 use pgrx::pg_sys;
 

@@ -1,4 +1,7 @@
 //! Rejects DDL that would lose a cold table or make it inconsistent with its Iceberg table.
+//!
+//! This file protects the parts of a table, and has the switch that [suspends](while_suspended) the guards. Each
+//! submodule refuses one other kind of statement.
 
 pub mod list_partitions;
 pub mod registered_names;

@@ -1,6 +1,10 @@
-//! Utility statements on real tables. PostgreSQL runs them itself, while [`object_accessed`] notes what they change. When a
-//! statement has ended, [`settle`] applies that to the lake. This covers changes that reach a table indirectly, such as
-//! through its partitioned parent or by CASCADE.
+//! Makes the lake follow the utility statements on real tables. PostgreSQL runs them itself, while [`object_accessed`]
+//! notes what they change. When a statement has ended, [`settle`] applies that to the lake. This covers changes that
+//! reach a table indirectly, such as through its partitioned parent or by CASCADE.
+//!
+//! A new table gets its Iceberg table here. For an existing one, [`mirror`] changes the definition or rewrites the
+//! rows, [`column_defaults`] fills new columns, and [`cold_constraints`] validates the cold rows. [`indexes`] keeps the
+//! engine's indexes in step. `docs/internals/real-tables.md` describes rewrites and changes of type.
 
 pub mod cold_constraints;
 pub mod column_defaults;
