@@ -280,7 +280,9 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, release, tmp_
         db.execute(UPDATE)
         assert db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall() == summaries
         check_stored_indexes(server, db, release, stored_runs)
-        check_stored_summary(server)
+        # Other programs can write to a REST catalog, so its summaries are not trusted by default.
+        if kind == "embedded":
+            check_stored_summary(server)
         check_stored_rollups(db, release)
         assert_equal_to_heap(db, relations)
         # A table in a REST catalog gets its default at once, and from 0.6.0 on other programs do not see the column.

@@ -15,6 +15,7 @@ use coldfront_core::{
     types::ColumnType,
 };
 use pgrx::pg_sys::{self, Datum};
+use uuid::Uuid;
 
 use super::{
     column_types::{self, Attribute, attributes, column_type, is_composite},
@@ -191,7 +192,9 @@ impl Column {
                     // Each element also takes a bit that says whether it is NULL.
                     return Ok(4 * n + n / 8);
                 }
-                (Builder::Utf8(c), ColumnType::Uuid) => c.append_value(uuid_text(&io::uuid_bytes(datum))),
+                (Builder::Utf8(c), ColumnType::Uuid) => {
+                    c.append_value(Uuid::from_bytes(io::uuid_bytes(datum)).hyphenated().encode_lower(&mut Uuid::encode_buffer()));
+                }
                 (Builder::Utf8(c), ColumnType::Jsonb | ColumnType::Nested) => {
                     return Ok(append_text(c, &io::jsonb_to_text(datum)));
                 }
@@ -265,20 +268,6 @@ unsafe fn unscaled(datum: Datum, precision: u8, scale: i8) -> std::result::Resul
 fn append_text(column: &mut b::StringBuilder, text: &str) -> usize {
     column.append_value(text);
     text.len() + 4
-}
-
-fn uuid_text(bytes: &[u8; 16]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut out = String::with_capacity(36);
-    for (i, byte) in bytes.iter().enumerate() {
-        if matches!(i, 4 | 6 | 8 | 10) {
-            out.push('-');
-        }
-        for half in [byte >> 4, byte & 15] {
-            out.push(char::from(DIGITS[usize::from(half)]));
-        }
-    }
-    out
 }
 
 fn infinite(name: &str, kind: &str) -> Error {
