@@ -23,7 +23,8 @@ DECLARE
 BEGIN
     FOR v IN SELECT * FROM coldfront._identities(p_table, coalesce(p_source, p_table)) LOOP
         PERFORM coldfront._unguarded(p_table, format(
-            'ALTER TABLE %1$s ALTER %2$I DROP DEFAULT; COMMENT ON SEQUENCE %3$s IS NULL', p_table, v."column", v.sequence));
+            'ALTER TABLE %1$s ALTER %2$I DROP DEFAULT; COMMENT ON SEQUENCE %3$s IS NULL', p_table, v."column",
+            v.sequence));
         -- Up to release 0.5.0, everyone could use the sequence.
         PERFORM coldfront._ddl(p_table, format('REVOKE USAGE ON SEQUENCE %s FROM PUBLIC', v.sequence))
           WHERE has_sequence_privilege('public', v.sequence, 'USAGE');

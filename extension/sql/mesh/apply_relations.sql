@@ -58,7 +58,8 @@ BEGIN
         'CREATE FOREIGN TABLE %1$s (%2$s%3$s) SERVER coldfront OPTIONS (%4$s); ALTER TABLE %1$s OWNER TO %5$I',
         coldfront._cold_name(p_is ->> 'foreign_table'), p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options',
         p_is ->> 'owner'));
-    PERFORM coldfront._create_view(p_is ->> 'foreign_table', p_is ->> 'query') WHERE NOT (p_is ->> 'is_writable')::boolean;
+    PERFORM coldfront._create_view(p_is ->> 'foreign_table', p_is ->> 'query')
+      WHERE NOT (p_is ->> 'is_writable')::boolean;
     IF p_is ? 'home' THEN
         PERFORM coldfront._make_read_only(p_is ->> 'foreign_table',
                                           format('_refuse_away_from_home(%L, %L)', v_view, p_is ->> 'home'));

@@ -193,7 +193,9 @@ impl Column {
                     return Ok(4 * n + n / 8);
                 }
                 (Builder::Utf8(c), ColumnType::Uuid) => {
-                    c.append_value(Uuid::from_bytes(io::uuid_bytes(datum)).hyphenated().encode_lower(&mut Uuid::encode_buffer()));
+                    c.append_value(
+                        Uuid::from_bytes(io::uuid_bytes(datum)).hyphenated().encode_lower(&mut Uuid::encode_buffer()),
+                    );
                 }
                 (Builder::Utf8(c), ColumnType::Jsonb | ColumnType::Nested) => {
                     return Ok(append_text(c, &io::jsonb_to_text(datum)));
