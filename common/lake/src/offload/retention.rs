@@ -178,13 +178,14 @@ impl Census {
 
     /// Splits the entries into those that must stay and those that can go. Those of each server keep their order.
     ///
-    /// The end of a server stays as long as anything before it. Removing a list only makes an earlier one seem current for
-    /// longer.
+    /// The end of a server stays as long as anything before it. The list after a needed one is in neither part, unless it is
+    /// needed itself. Without it, the earlier one would seem current for longer, and a copy's horizon might never pass it.
     pub fn split_entries(&self) -> (Vec<&Entry>, Vec<&Entry>) {
         let (live, days): (Vec<_>, _) = (self.live().collect(), self.kept_days_ms());
         let (mut needed, mut obsolete) = (Vec::new(), Vec::new());
         for server in &self.servers {
             let (is_gone, mut has_needed_entry) = (server.is_gone(self.now_ms), false);
+            let mut follows_needed_list = false;
             for (at, entry) in server.entries.iter().enumerate() {
                 let is_needed = match entry.kind {
                     Kind::List => {
@@ -201,7 +202,12 @@ impl Census {
                     Kind::Departure | Kind::Dismissal => has_needed_entry,
                 };
                 has_needed_entry |= is_needed;
-                if is_needed { needed.push(entry) } else { obsolete.push(entry) }
+                let is_end = entry.kind == Kind::List && std::mem::replace(&mut follows_needed_list, is_needed);
+                if is_needed {
+                    needed.push(entry);
+                } else if !is_end {
+                    obsolete.push(entry);
+                }
             }
         }
         (needed, obsolete)
