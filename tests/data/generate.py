@@ -264,7 +264,7 @@ def offloaded(version: str) -> None:
             buckets.offload(db, stored.BUCKET, "kept.published", "publish => '1 hour'")
             db.execute("CREATE TABLE kept.location AS SELECT published_location FROM coldfront.offload_status WHERE published_location IS NOT NULL")
             update_and_delete(db, "kept.tiered", 1)
-        buckets.expire_bucket(bare.pg, "--oldest-backup", "2020-01-01")
+        buckets.expire_bucket(bare.pg, "--oldest-backup", "2020-01-01", at_once=False)
         stop(bare.pg)
         assert len({path.parent for path in buckets.stub_files(bare.pg)}) >= 3
         for item in store.cloud.s3.list_objects_v2(Bucket=stored.BUCKET_NAME)["Contents"]:

@@ -131,13 +131,15 @@ def offload(db: psycopg.Connection, bucket: str | None, table: str | None = None
     return messages
 
 
-def expire_bucket(server: Postgres, *options: object, check: bool = True, has_key: bool = True, **user: int) -> subprocess.CompletedProcess:
-    """Runs the command as a backup job does, with a key that may delete."""
+def expire_bucket(
+    server: Postgres, *options: object, check: bool = True, has_key: bool = True, at_once: bool = True, **user: int
+) -> subprocess.CompletedProcess:
+    """Runs the command with a key that may delete. A backup job does not pass `at_once`, so its dates need a later run."""
     dsn = f"postgres://{server.user}@127.0.0.1:{server.port}/{server.dbname}"
     account = server.run_as() | user
     account["env"] = {name: value for name, value in account["env"].items() if not name.startswith("AWS_")}
     account["env"] |= {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET} if has_key else {}
-    command = [PG_HOME / "bin/coldfront-compactor", "--dsn", dsn, "expire-bucket", *map(str, options)]
+    command = [PG_HOME / "bin/coldfront-compactor", "--dsn", dsn, "expire-bucket", *map(str, options), *["--at-once"] * at_once]
     done = subprocess.run(command, capture_output=True, text=True, cwd="/", timeout=300, **account)
     if check and done.returncode != 0:
         raise StackError(f"expire-bucket failed: {done.stdout}{done.stderr}")

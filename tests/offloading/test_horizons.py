@@ -6,20 +6,22 @@ import gzip
 import itertools
 import json
 import os
+import re
 import socket
 from datetime import date, timedelta
 
 import pytest
 import recovery
 from bare import Bare
-from buckets import bucket_and_key, create_files, expire_bucket, offload, running_store, stub_files
+from buckets import bucket_and_key, create_events, create_files, expire_bucket, offload, running_store, stub_files
 from cloud import store_error
 from conftest import SCRATCH
+from probe import fails
 from server_kinds import QUIET
 from stack import wait_until
 from stepped_clock import DAY_S, set_back
 from stored import differences
-from warehouse import findings, started
+from warehouse import clone, findings, hide_move, started
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 _numbers = itertools.count()
@@ -72,6 +74,12 @@ class Site(Bare):
         with self.connect() as db:
             db.execute("UPDATE coldfront.offload_bucket SET owner = coldfront._owner_id() || '/before the reboot'")
         leave_lists(self.pg)
+
+    def dismiss_former_self(self):
+        """The remedy must be no statement, because an identical clone of a stopped server gets the same one."""
+        (remedy,) = self.remedies("before a reboot")
+        with self.connect() as db:
+            db.execute("SELECT " + re.fullmatch(r"Make sure .* clone .* Only if .*, call (.*)\.", remedy)[1])
 
     def remedies(self, text):
         with self.connect() as db:
@@ -141,7 +149,102 @@ def test_a_copy_keeps_the_backups_that_it_shares_with_its_original(site):
 
 
 @pytest.mark.slow(keep=1)
-@pytest.mark.parametrize("state", ["connected", "disconnected", "only a slot"])
+@pytest.mark.parametrize("production", ["has no job yet", "has a job", "keeps a day", "has left the path"])
+def test_a_clone_of_a_running_machine_spares_the_backups_of_production(site, production):
+    day, backup = site.day(), site.backup()
+    if production == "has left the path":
+        with site.connect() as db:
+            offload(db, site.store.new_bucket())
+    else:
+        site.give_up_objects()
+    arguments, release = ([3, "--keep-at", day], ["--release", day]) if production == "keeps a day" else ([40], [])
+    for _ in range(2):
+        site.wait_days(10)
+        if production != "has no job yet":
+            site.expire(*arguments, at_once=False)
+    copy = clone(site.pg, "clone")
+    copy.variables = site.clock.variables
+    with started(copy) as staging:
+        # It has its original's boot and mount, and nothing says that it has been recovered.
+        hide_move(staging)
+        staging.execute("UPDATE coldfront.offload_bucket SET owner = coldfront._lister_id()")
+        assert staging.execute("SELECT coldfront._why_maybe_copy()").fetchone() == (None,)
+        for _ in range(5):
+            site.expire(3, *release, on=copy, at_once=False)
+            assert site.has_first_objects()
+            site.wait_days(1, copy)
+        with started(backup) as db:
+            assert differences(db, "facts") == []
+
+
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize("server", ["leaves lists", "has left all buckets"])
+def test_a_date_takes_effect_when_a_later_run_confirms_it(site, server):
+    if server == "leaves lists":
+        site.give_up_objects()
+    else:
+        with site.connect() as db:
+            offload(db, None)
+    site.wait_days(10)
+    # The second date is mistyped.
+    for days, pause in (40, 7), (0, 7), (40, 7), (3, 2), (3, 2):
+        done = site.expire(days, at_once=False)
+        assert site.has_first_objects()
+        site.wait_days(pause)
+    assert "earlier backups stay until" in done.stdout
+    done = site.expire(3, at_once=False)
+    if server == "has left all buckets":
+        assert site.has_first_objects() and "--at-once" in done.stdout
+        site.expire(3)
+    assert not site.has_first_objects()
+
+
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize("copy", ["stays", "is dropped", "outlives its original", "gets its name", "names the bucket"])
+def test_a_template_copy_needs_no_job_of_its_own(site, copy):
+    def is_listing(db):
+        db.execute("SELECT coldfront._plan_lists('now')")
+        db.execute("SELECT coldfront._write_lists()")
+        return len({url.split("/")[-2] for url in site.store.objects(site.bucket, "servers")}) > 1
+
+    with site.connect(dbname="postgres") as admin:
+        admin.execute("CREATE DATABASE twin TEMPLATE coldfront")
+        with site.connect(dbname="twin", options="-csearch_path=public") as twin:
+            assert not is_listing(twin)
+            fails(twin, "SELECT coldfront._state_horizon(NULL, 0, '{}', '{}')", "55000")
+            if copy == "outlives its original":
+                admin.execute("DROP DATABASE coldfront WITH (FORCE)")
+                assert is_listing(twin)
+                return
+            if copy == "gets its name":
+                twin.close()
+                admin.execute("ALTER DATABASE coldfront RENAME TO former")
+                admin.execute("ALTER DATABASE twin RENAME TO coldfront")
+                with site.connect() as db:
+                    assert is_listing(db)
+                return
+            twin.execute("SELECT coldfront.make_independent()")
+            if copy == "names the bucket":
+                offload(twin, site.bucket)
+                assert is_listing(twin) and set(stub_files(site.pg).values()) > site.first
+                return
+            site.give_up_objects()
+            for _ in range(2):
+                site.wait_days(20)
+                assert not is_listing(twin)
+            create_events(twin, "events")
+            site.pg.tool("coldfront-compactor", "--dsn", f"postgres://{site.pg.user}@127.0.0.1:{site.pg.port}/twin", "run", "--all", "--task", "offload")
+            status = twin.execute("SELECT bucket_bytes, trouble ~ 'template copy' FROM coldfront.offload_status").fetchall()
+            assert status == [(0, True)] * 2
+            assert findings(twin, "buckets") == differences(twin, "facts") == []
+        if copy == "is dropped":
+            admin.execute("DROP DATABASE twin WITH (FORCE)")
+    site.expire(3)
+    assert not site.has_first_objects() and site.remedies("the server") == []
+
+
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize("state", ["connected", "disconnected", "only a slot", "never seen by a run"])
 def test_a_standby_keeps_what_it_needs(site, state):
     with site.connect() as db:
         db.execute("SELECT pg_create_physical_replication_slot('late', true)")
@@ -161,6 +264,14 @@ def test_a_standby_keeps_what_it_needs(site, state):
         if state == "disconnected":
             site.expire(100)
             standby.kill()
+        elif state == "never seen by a run":
+            # Its slot then says that it needs nothing from before today.
+            with site.connect() as db:
+                db.execute("CREATE TABLE later ()")
+                (position,) = db.execute("SELECT pg_current_wal_flush_lsn()").fetchone()
+                wait_until("the slot", lambda: db.execute("SELECT 1 FROM pg_replication_slots WHERE restart_lsn >= %s", [position]).fetchone())
+                standby.kill()
+                wait_until("the disconnection", lambda: not db.execute("SELECT FROM pg_stat_replication").rowcount)
         assert "the slot late is behind" in site.expire(3).stderr
         assert site.has_first_objects()
         if state == "connected":
@@ -203,7 +314,7 @@ def test_a_server_in_the_same_place_is_no_former_self(site, stopped):
         db.execute("""UPDATE coldfront.offload_bucket
                          SET survey = jsonb_set(survey, '{other_servers}', (SELECT jsonb_agg(o || jsonb_build_object('place', survey -> 'place'))
                                                                              FROM jsonb_array_elements(survey -> 'other_servers') AS o))""")
-        assert sorted(remedy.split()[0] for remedy in site.remedies("has left no list")) == ["SELECT", "Start"]
+        assert sorted(remedy.split()[0] for remedy in site.remedies("has left no list")) == ["Make", "Start"]
 
 
 @pytest.mark.slow
@@ -216,9 +327,7 @@ def test_the_remedies_dismiss_a_former_self_but_no_stopped_server(site):
     site.wait_days(9)
     (advice,) = site.remedies(f"database coldfront in {socket.gethostname()}:{other.data}")
     assert advice.startswith("Start that server")
-    (call,) = [remedy for remedy in site.remedies("has left no list") if remedy != advice]
-    with site.connect() as db:
-        db.execute(call)
+    site.dismiss_former_self()
     for _ in range(2):
         site.wait_days(10)
     site.expire(3)
@@ -291,8 +400,7 @@ def test_a_kept_day_of_release_0_6_outlives_a_reboot(site, store):
     site.expire(3)
     site.reboot()
     site.wait_days(10)
-    with site.connect() as db:
-        db.execute(*site.remedies("has left no list"))
+    site.dismiss_former_self()
     for _ in range(2):
         site.wait_days(10)
         site.expire(3)

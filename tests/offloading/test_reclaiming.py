@@ -205,6 +205,18 @@ def test_the_backup_job_needs_neither_the_servers_files_nor_a_former_bucket(site
     done = site.expire(check=False, **stranger)
     assert (done.returncode, f"{site.bucket}: removed 0" in done.stdout, "no longer uses" in done.stderr) == (1, True, True)
     site.expire("--bucket", site.bucket, **stranger)
+    assert "may still need it" in site.expire("--forget", site.bucket, check=False).stderr
+    assert "never offloaded" in site.expire("--forget", "s3://unknown/cold", check=False).stderr
+    site.expire("--forget", former, "--dry-run")
+    assert site.expire(check=False).returncode == 1
+    site.expire("--forget", former)
+    site.wait_days(2)
+    assert former not in site.expire().stdout
+
+    store.cloud.s3.create_bucket(Bucket=former.split("/")[2])
+    with site.connect() as db:
+        offload(db, former)
+    assert f"{former}: removed 0" in site.expire().stdout
 
 
 @pytest.mark.slow(keep=2)
@@ -251,7 +263,7 @@ def test_a_killed_run_is_completed_and_spares_foreign_and_published_objects(site
         site.wait_days(20)
     program = Compactor(site, tmp_path)
     program.environment = lambda plain=program.environment, **more: plain(**more, **site.clock.variables)
-    program.pause_at("removing", "expire-bucket", "--oldest-backup", str(site.today())).kill()
+    program.pause_at("removing", "expire-bucket", "--at-once", "--oldest-backup", str(site.today())).kill()
     site.expire()
     assert read_with_duckdb(store, location) == published
     for url in foreign:

@@ -2,7 +2,7 @@
 //!
 //! A run states the horizon of its own server, and [`retention`] decides from those of all servers. Whatever cannot be read
 //! or understood ends the work on a bucket before anything has been removed, and is an error. A server that may be a copy
-//! only states its horizon.
+//! only states its horizon. `extension/sql/offload/horizon.sql` decides when the arguments of a run take effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +35,8 @@ Examples:
   coldfront-compactor expire-bucket --oldest-backup 2026-12-01 --dry-run
   coldfront-compactor expire-bucket --oldest-backup 2026-12-01 --keep-at 2026-01-01
 
+A run gives up only what a run at least three days before it has given up too.
+
 The key that may delete comes from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from
 AZURE_STORAGE_CONNECTION_STRING. Without them, the command uses the database's credentials.";
 
@@ -57,6 +59,12 @@ pub struct ExpireBucket {
     /// Expire only this bucket [default: all that the database has named]
     #[arg(long)]
     bucket: Option<String>,
+    /// Stop visiting a former bucket that is gone; can be repeated, and later runs remember it
+    #[arg(long)]
+    forget: Vec<String>,
+    /// Apply the dates without waiting for a later run to confirm them; do not use this in a job
+    #[arg(long)]
+    at_once: bool,
     /// List the objects that would be removed without removing them
     #[arg(long)]
     dry_run: bool,
@@ -72,6 +80,9 @@ struct Statement {
     /// The standby or the slot that needs an earlier time than the oldest backup.
     standby: Option<String>,
     has_left: bool,
+    /// Whether earlier runs have given up all that this one does.
+    is_confirmed: bool,
+    would_notice_clone: bool,
     /// Why this server may be a copy, and how to decide that.
     doubt: Option<[String; 2]>,
 }
@@ -108,16 +119,16 @@ pub async fn run(args: &ExpireBucket, settings: &Settings) -> Result<()> {
         let which = wanted.unwrap_or("a bucket");
         return Err(Error::usage(format!("this database has never offloaded to {which}; see coldfront.buckets")));
     }
+    if let Some(url) = args.forget.iter().find(|url| !lake.buckets.iter().any(|it| it == url.trim_end_matches('/'))) {
+        return Err(Error::usage(format!("this database has never offloaded to {url}; see coldfront.buckets")));
+    }
     let stores = Arc::new(Stores::new(&lake, Profile::Batch));
     let mut outcome = Ok(());
     for statement in state_horizon(&mut connection, wanted, args).await? {
         let url = statement.url.as_str();
         let result = expire(&mut connection, &Bucket { stores: &stores, url }, &statement, args).await;
         if result.is_err() && statement.has_left {
-            tracing::warn!(
-                bucket = url,
-                "this server no longer uses the bucket; if it is gone, name the others with --bucket"
-            );
+            tracing::warn!(bucket = url, "this server no longer uses the bucket; if it is gone, pass it to --forget");
         }
         match result {
             Err(error) if outcome.is_err() => tracing::error!(bucket = url, "{error}"),
@@ -140,9 +151,14 @@ async fn state_horizon(
     }
     let times_ms = |days: &[NaiveDate]| days.iter().map(start_ms).collect::<Vec<_>>();
     let mut transaction = connection.begin().await.during(doing)?;
-    let query = sqlx::query_scalar::<_, String>("SELECT coldfront._state_horizon($1, $2, $3, $4)::text");
+    for url in &args.forget {
+        let forget = sqlx::query("SELECT coldfront._forget_bucket($1)").bind(url.trim_end_matches('/'));
+        forget.execute(&mut *transaction).await.during(format!("forgetting {url}"))?;
+    }
+    let query = sqlx::query_scalar::<_, String>("SELECT coldfront._state_horizon($1, $2, $3, $4, $5)::text");
     let query = query.bind(url).bind(start_ms(&args.oldest_backup)).bind(times_ms(&args.keep_at));
-    let texts = query.bind(times_ms(&args.release)).fetch_all(&mut *transaction).await.during(doing)?;
+    let query = query.bind(times_ms(&args.release)).bind(args.at_once);
+    let texts = query.fetch_all(&mut *transaction).await.during(doing)?;
     let ended = if args.dry_run { transaction.rollback().await } else { transaction.commit().await };
     ended.during(doing)?;
     let invalid = |error| Error::Refused(format!("the server's horizon is invalid: {error}"));
@@ -214,6 +230,16 @@ fn name_other_keepers(census: &Census, statement: &Statement) {
     }
 }
 
+fn explain_waiting(statement: &Statement) {
+    let until = match statement.would_notice_clone {
+        true => "a run in three days or later confirms these dates",
+        false => "a run with --at-once, because this server leaves no lists and would not notice a clone",
+    };
+    if !statement.is_confirmed {
+        output::line(format_args!("{}: earlier backups stay until {until}", statement.url));
+    }
+}
+
 async fn expire(
     connection: &mut PgConnection,
     bucket: &Bucket<'_>,
@@ -242,7 +268,10 @@ async fn expire(
     if args.dry_run {
         urls.iter().for_each(output::line);
         output::line(format_args!("{url}: would remove {} objects with {size}; {rest}", urls.len()));
+        explain_waiting(statement);
     } else {
+        let note = sqlx::query("SELECT coldfront._note_kept_days($1, $2)").bind(url).bind(&horizon.kept_days_ms);
+        note.execute(connection).await.during("recording the days that this server has taken over")?;
         bucket.record_horizon(&entry, &horizon).await?;
     }
     if let Some([cause, advice]) = statement.doubt.as_ref().filter(|_| !urls.is_empty()) {
@@ -266,6 +295,7 @@ async fn expire(
         bucket.stores.remove_all(&[bucket.url_of(key)]).await?;
     }
     output::line(format_args!("{url}: removed {} objects with {size}; {rest}", urls.len()));
+    explain_waiting(statement);
     Ok(())
 }
 

@@ -1,6 +1,14 @@
 -- The part of coldfront.check() about the buckets to which files are offloaded. p_wait is NULL if the lake is
 -- unavailable.
 
+-- No server can tell its own reboot from the start of an identical clone, so this remedy is no statement either.
+CREATE OR REPLACE FUNCTION coldfront._former_self_remedy(p_server text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('Make sure that this server does not run on a clone or a snapshot of that one''s volume, whose '
+                  'original would lose its tables. Only if it has merely been rebooted, call '
+                  'coldfront.dismiss_server(%L).', p_server);
+$$;
+
 -- Reports what a server has found in a bucket when it last left its list.
 CREATE OR REPLACE FUNCTION coldfront._check_survey(p coldfront.offload_bucket)
     RETURNS TABLE (severity text, problem text, remedy text)
@@ -55,10 +63,10 @@ CREATE OR REPLACE FUNCTION coldfront._check_survey(p coldfront.offload_bucket)
                   CASE WHEN is_former_self THEN 'It was this server before a reboot, unless this one runs on a clone '
                                                 'of its volume'
                        ELSE 'It may only be stopped, and would lose its tables if it were dismissed' END),
-           format(CASE WHEN is_former_self THEN 'SELECT coldfront.dismiss_server(%L);'
-                       ELSE 'Start that server, and let its backup job run expire-bucket. Only if it is gone for good, '
+           CASE WHEN is_former_self THEN coldfront._former_self_remedy(server)
+                ELSE format('Start that server, and let its backup job run expire-bucket. Only if it is gone for good, '
                             'and has no backups that are older than those of this server, call '
-                            'coldfront.dismiss_server(%L).' END, server)
+                            'coldfront.dismiss_server(%L).', server) END
       FROM other WHERE p.listed_at - seen_at > interval '7 days'
     UNION ALL
     SELECT 'warning',
@@ -116,6 +124,7 @@ BEGIN
                                      ELSE coalesce(nullif(v_error.hint, ''), 'Check that the store is running.') END;
             CONTINUE;
         END IF;
+        CONTINUE WHEN coldfront._listing_neighbor(v) IS NOT NULL;
         RETURN QUERY SELECT 'warning',
                             format('this server could not leave its list in %s (%s). Until it can, it offloads '
                                    'nothing, and its files there are kept only for as long as the original or its '

@@ -52,5 +52,21 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._repeat_departure(p_url text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.offload_bucket SET survey = survey - '{has_left, is_untold}'::text[]
-     WHERE url = p_url AND survey ? 'is_untold' AND owner = coldfront._lister_id();
+     WHERE url = p_url AND survey ? 'is_untold' AND NOT survey ? 'is_forgotten' AND owner = coldfront._lister_id();
+$$;
+
+-- Ends all requests to a bucket that is gone. Only an administrator can tell that from an outage.
+CREATE OR REPLACE FUNCTION coldfront._forget_bucket(p_url text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._reject_on_standby();
+    UPDATE coldfront.offload_bucket AS b
+       SET (error, survey) = (NULL, '{"used_objects": 0, "used_bytes": 0, "has_left": true, "is_forgotten": true}')
+     WHERE CASE WHEN url = p_url THEN coldfront._has_left_bucket(b) OR coldfront._is_bucket_unneeded(p_url) END;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: cannot forget %, because this server may still need it', p_url
+            USING ERRCODE = '55000',
+                  HINT = 'Move its files with coldfront.offload(), and purge the dropped tables that have files there.';
+    END IF;
+END
 $$;

@@ -49,6 +49,22 @@ CREATE OR REPLACE FUNCTION coldfront._has_left_bucket(p_bucket coldfront.offload
            AND NOT EXISTS (SELECT FROM coldfront.offload_policy WHERE bucket = p_bucket.url);
 $$;
 
+-- Whether expire-bucket has been told to pass over a bucket. That ends if the server returns to it.
+CREATE OR REPLACE FUNCTION coldfront._is_forgotten(p_bucket coldfront.offload_bucket) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._has_left_bucket(p_bucket) AND p_bucket.survey ? 'is_forgotten';
+$$;
+
+-- A clone also shares this server's name in the buckets that it has left, where its backups may still need objects. The
+-- server therefore leaves them again under a new name.
+CREATE OR REPLACE FUNCTION coldfront._part_from_clone() RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.offload_bucket AS b
+       SET (survey, planned_at, listed_at, inherited_at)
+           = (survey - '{has_left, is_untold}'::text[], NULL, NULL, coalesce(listed_at, inherited_at))
+     WHERE coldfront._has_left_bucket(b) AND NOT coldfront._is_forgotten(b);
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._note_bucket_error(p_url text, p_message text, p_detail text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.offload_bucket
@@ -107,17 +123,21 @@ DECLARE
     v_detail  text;
     v_is_due  boolean := false;
 BEGIN
-    IF pg_is_in_recovery() OR NOT EXISTS (SELECT FROM coldfront.offload_bucket) OR NOT coldfront._can_list() THEN
+    IF pg_is_in_recovery() OR NOT EXISTS (SELECT FROM coldfront.offload_bucket) THEN
         RETURN false;
     END IF;
     -- The time must survive a crash. A standby chooses a name of its own when it is promoted.
     PERFORM set_config('synchronous_commit', 'local', true);
+    PERFORM coldfront._note_standbys();
+    IF NOT coldfront._can_list() THEN
+        RETURN false;
+    END IF;
     PERFORM coldfront._await_sessions(b) FROM coldfront.offload_bucket AS b;
     UPDATE coldfront.offload_bucket SET (named_at, named_by) = (clock_timestamp(), pg_current_xact_id())
      WHERE named_at IS NULL;
     PERFORM coldfront._return_to_buckets(p_when = 'now');
     FOR v IN SELECT * FROM coldfront.offload_bucket AS b
-              WHERE NOT coldfront._has_left_bucket(b)
+              WHERE NOT coldfront._has_left_bucket(b) AND coldfront._listing_neighbor(b) IS NULL
                 AND (p_when = 'now' OR owner IS DISTINCT FROM coldfront._lister_id()
                      OR (v_now - listed_at BETWEEN '-1 hour' AND '1 day') IS NOT TRUE OR error IS NOT NULL)
                 -- A failure is not repeated at once, unless the last list is nearly too old for an upload.
@@ -131,6 +151,7 @@ BEGIN
                 v_is_own := ((coldfront._ask_bucket(v.url, jsonb_build_object(
                                   'action', 'newest_list', 'server', v.server)) #>> '{}')::bigint
                              > coldfront._unix_ms(v.planned_at)) IS NOT TRUE;
+                PERFORM coldfront._part_from_clone() WHERE NOT v_is_own;
             END IF;
             PERFORM coldfront._rename_lister(v.url, NULL) WHERE v_is_own IS NOT TRUE;
             UPDATE coldfront.offload_bucket

@@ -52,6 +52,21 @@ CREATE OR REPLACE FUNCTION coldfront._policy_holders(p_table regclass) RETURNS o
            || ARRAY(SELECT pg_partition_ancestors(p_table)::oid) || 0::oid;
 $$;
 
+-- Returns the database of this cluster from which this one has inherited a bucket, as a template copy does, or NULL.
+-- That database's lists cover the whole warehouse, and its backups are those of the cluster. The copy therefore adds
+-- nothing to the bucket until it names it, or has replaced or outlived that database.
+CREATE OR REPLACE FUNCTION coldfront._listing_neighbor(p coldfront.offload_bucket) RETURNS name
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- The backup job connects to the database that has the name under which the lists were written.
+    IF split_part(p.owner, '/', 2) = split_part(coldfront._owner_id(), '/', 2)
+       OR starts_with(p.survey ->> 'place', format('database %I ', current_database())) THEN
+        RETURN NULL;
+    END IF;
+    RETURN coldfront._neighbor_of(p.owner);
+END
+$$;
+
 -- Returns the policy of a table, which need not be tiered yet. The function runs as its owner to read the policies and
 -- the settings, which the estimates of an ordinary role's call depend on.
 CREATE OR REPLACE FUNCTION coldfront._offload_policy(p_table regclass) RETURNS SETOF coldfront.offload_policy
@@ -100,11 +115,14 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._offload_rule(p_entry coldfront.tiered_views, p_policy coldfront.offload_policy)
     RETURNS jsonb LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
-               'bucket', url, 'min_bytes', p_policy.min_bytes,
+               'bucket', url,
+               -- No file is that large.
+               'min_bytes', CASE WHEN coldfront._listing_neighbor(b) IS NULL THEN p_policy.min_bytes
+                                 ELSE 1::bigint << 62 END,
                'age', CASE WHEN p_policy.older_than IS NOT NULL
                            THEN coldfront._offload_age(p_entry, now() - p_policy.older_than) END,
                'listed_at_ms', CASE WHEN owner = coldfront._lister_id() THEN coldfront._unix_ms(listed_at) END)
-      FROM coldfront.offload_bucket WHERE url = p_policy.bucket;
+      FROM coldfront.offload_bucket AS b WHERE url = p_policy.bucket;
 $$;
 
 -- Returns the rule of an Iceberg table, or NULL unless it has a bucket that all sessions know.
@@ -140,7 +158,7 @@ CREATE OR REPLACE FUNCTION coldfront._local_share(p_table regclass) RETURNS floa
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT 1 - count(*)::float8
       FROM coldfront._offload_policy(p_table) AS p JOIN coldfront.offload_bucket AS b ON b.url = p.bucket
-     WHERE b.is_known AND p.older_than IS NULL;
+     WHERE b.is_known AND p.older_than IS NULL AND coldfront._listing_neighbor(b) IS NULL;
 $$;
 
 -- Fails if a pass over the table has to wait for its bucket.
@@ -253,6 +271,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: dry_run must not be null' USING ERRCODE = '22004';
     ELSIF v.bucket IS NOT NULL THEN
         PERFORM coldfront._name_bucket(v.bucket);
+        PERFORM coldfront._rename_lister(url, NULL) FROM coldfront.offload_bucket AS b
+         WHERE url = v.bucket AND coldfront._listing_neighbor(b) IS NOT NULL;
         PERFORM coldfront._announce_secret_change();
         PERFORM coldfront._ask_bucket(v.bucket, '{"action": "probe"}');
     END IF;

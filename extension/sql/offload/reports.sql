@@ -75,6 +75,9 @@ CREATE OR REPLACE FUNCTION coldfront._do_read_offload_status()
            t.published_at,
            coalesce(coldfront._shown_error(v.schema_name, v.table_name, coalesce(r.outcome, t.obstacle)),
                     coldfront._offload_obstacle(v),
+                    (SELECT 'this database is a template copy, so its files stay on the disk until you call offload()'
+                       FROM coldfront.offload_bucket AS b
+                      WHERE url = p.bucket AND coldfront._listing_neighbor(b) IS NOT NULL),
                     CASE WHEN p.relation IS NULL THEN 'it has no policy, so call offload() again' END)
       FROM coldfront.tiered_views AS v
       LEFT JOIN coldfront._offload_policy(coldfront._view_of(v)) AS p ON true

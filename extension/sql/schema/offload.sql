@@ -29,11 +29,15 @@ ALTER TABLE coldfront.offload_bucket
     -- A position in the WAL for each day, and how far each standby had got when it was last seen. See horizon.sql.
     ADD COLUMN IF NOT EXISTS positions jsonb NOT NULL DEFAULT '{}',
     ADD COLUMN IF NOT EXISTS standbys jsonb NOT NULL DEFAULT '[]',
+    -- The arguments of the recent runs of expire-bucket, and of one before them. The default gives up nothing.
+    ADD COLUMN IF NOT EXISTS requests jsonb NOT NULL DEFAULT '[{"at_ms": 0, "oldest_ms": 0, "released_ms": []}]',
     -- The names that this data directory had before its reboots.
     ADD COLUMN IF NOT EXISTS former_servers uuid[] NOT NULL DEFAULT '{}',
     -- The _server_id() that has named the bucket or taken it over. Only it and its successors publish there, and
     -- nobody if it is "unknown", "undecided" or "renounced". See offload/inheritance.sql.
-    ADD COLUMN IF NOT EXISTS named_on text;
+    ADD COLUMN IF NOT EXISTS named_on text,
+    -- The database that has done so. Its template copies do not publish there unasked.
+    ADD COLUMN IF NOT EXISTS named_in oid;
 COMMENT ON TABLE coldfront.offload_bucket IS 'The buckets that coldfront.offload() has been given';
 
 CREATE TABLE IF NOT EXISTS coldfront.offload_policy (

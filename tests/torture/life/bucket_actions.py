@@ -209,9 +209,9 @@ def shutdown(scene: Scene, chance: random.Random, _: Table) -> None:
         site.pg.start()
 
 
-@action(errors=OF_REMEDIES, weight=1)
-def lagging(scene: Scene, chance: random.Random, table: Table) -> None:
-    """A second standby catches up and is paused again. The daily backup job then sees where it is."""
+@action(weight=1)
+def lagging(scene: Scene, _chance: random.Random, _: Table) -> None:
+    """A second standby catches up and is paused again. No backup job needs to see it, but only a round of the marks worker."""
     site = scene.site
     with site.backing_up():
         if not site.late_standby:
@@ -223,5 +223,5 @@ def lagging(scene: Scene, chance: random.Random, table: Table) -> None:
         it.server.start()
         with site.connect() as db:
             it.catch_up_and_pause(db)
-            run_production_job(scene, chance, table.name)
+            db.execute("SELECT coldfront._note_standbys()")
             it.is_protected = it.is_streaming(db)

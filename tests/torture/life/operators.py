@@ -19,6 +19,7 @@ UNDECIDED = r"cannot remove \d+ objects .* because this server was"
 OVERTAKEN_JOB = r"/servers/.*(not found|NoSuchKey|does not exist)"
 STAGING_BACKUP_DAYS = 3
 WARNINGS = "SELECT DISTINCT ON (remedy) problem, remedy FROM coldfront.check('1 min') WHERE part = 'buckets' AND severity = 'warning'"
+HAS_MISTYPED = "SELECT FROM coldfront.offload_bucket, jsonb_to_recordset(requests) AS r (at_ms bigint, oldest_ms bigint) WHERE oldest_ms > at_ms"
 
 
 def run_sql(scene: Scene, server: Postgres, statement: str) -> None:
@@ -53,7 +54,7 @@ def expire(scene: Scene, chance: random.Random, server: Postgres, role: str, *op
     def run() -> str | None:
         # After a failover, another server answers at this address.
         is_undecided = str(server.data) in scene.site.undecided and not scene.is_disrupted
-        done = expire_bucket(server, *options, check=False)
+        done = expire_bucket(server, *options, check=False, at_once=False)
         removed = sum(map(int, re.findall(r"removed (\d+) objects", done.stdout)))
         assert not (removed and is_undecided), f"expire-bucket has removed {removed} objects for {server.dir}, which may be a copy"
         scene.removals.append(removed)
@@ -86,11 +87,15 @@ def run_production_job(scene: Scene, chance: random.Random, table_name: str) -> 
             if not db.execute("SELECT FROM coldfront.buckets").rowcount:
                 scene.policy_changes.append(table_name)
                 offload(db, site.buckets[0], table_name, min_size=OFFLOADED_SIZE)
+            # A second mistake would confirm the first, and so would a repeated run after a jump of the clock.
+            mistypes = chance.random() < 0.2 and not scene.is_disrupted and not db.execute(HAS_MISTYPED).rowcount
         follow_remedies(scene, site.pg, IN_SUCCESSOR, lambda problem: not is_among(problem, [it.server.data for it in site.stagings]))
         unfinished = [site.clock.now().date(), *site.unfinished_backups]
         yearly, *others = [it.began for it in scene.backups] or unfinished[:1]
         released, site.kept_days = site.kept_days - {yearly}, site.kept_days | {yearly}
-        options = ["--oldest-backup", min(unfinished + others), "--keep-at", yearly, *(f"--release={day}" for day in released)]
+        oldest = unfinished[0] + timedelta(days=1) if mistypes else min(unfinished + others)
+        scene.events.extend(["a mistyped date"] * mistypes)
+        options = ["--oldest-backup", oldest, "--keep-at", yearly, *(f"--release={day}" for day in released)]
         expire(scene, chance, site.pg, IN_SUCCESSOR, *options)
 
 

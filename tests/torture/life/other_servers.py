@@ -106,7 +106,7 @@ class LateStandby:
         self.server, self.slot = server, slot
         # With feedback, it would hold up the passes and the vacuums of the primary.
         server.settings |= SETTINGS | {"hot_standby_feedback": "off"}
-        # A slot does not show how far its standby has replayed, so a run of expire-bucket must have seen the standby itself.
+        # A slot does not show how far its standby has replayed, so the primary must have seen the standby itself.
         self.is_protected = False
 
     def catch_up_and_pause(self, primary: psycopg.Connection) -> None:

@@ -13,12 +13,18 @@ const BEGIN_MS: i64 = 1_800_000_000_000;
 const SEEDS: u64 = 150;
 const STEPS: usize = 600;
 
-/// A rule of this module, or one of `lists.sql` and `check_buckets.sql`, which the model imitates.
+/// A rule of this module, or one of `lists.sql`, `horizon.sql` and `check_buckets.sql`, which the model imitates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dropped {
     Rule(Rule),
     /// A horizon is not later than the state of a standby.
     Standbys,
+    /// The server records a standby that no run of the job sees.
+    NotesOfStandbys,
+    /// A run gives up only what a run of some days before has given up too.
+    Confirmation,
+    /// The same holds for a released day.
+    ConfirmedReleases,
     /// The database remembers a kept day that has not reached the bucket.
     DaysInDatabase,
     /// `check()` tells a server that it has no list.
@@ -39,6 +45,14 @@ fn holds(rule: Dropped) -> bool {
     DROPPED.get() != Some(rule)
 }
 
+/// The arguments of a run of the job.
+#[derive(Clone, Default)]
+struct Request {
+    at_ms: i64,
+    oldest_ms: i64,
+    released_days_ms: BTreeSet<i64>,
+}
+
 /// What a backup contains.
 #[derive(Clone, Default)]
 struct State {
@@ -47,7 +61,27 @@ struct State {
     inherited_ms: Option<i64>,
     kept_days_ms: BTreeSet<i64>,
     released_days_ms: BTreeSet<i64>,
+    requests: Vec<Request>,
     has_left: bool,
+}
+
+impl State {
+    /// Records the arguments of a run, and returns the oldest backup and the released days that are in force.
+    fn request(&mut self, now_ms: i64, oldest_ms: i64, is_at_once: bool) -> (i64, Vec<i64>) {
+        if is_at_once || !holds(Dropped::Confirmation) {
+            self.requests.clear();
+        } else if self.requests.is_empty() {
+            self.requests.push(Request::default());
+        }
+        let is_old = |request: &Request| request.at_ms <= now_ms - 3 * DAY_MS && !self.has_left;
+        self.requests.drain(..self.requests.iter().rposition(is_old).unwrap_or(0));
+        self.requests.push(Request { at_ms: now_ms, oldest_ms, released_days_ms: self.released_days_ms.clone() });
+        let is_released = |day: &i64| {
+            self.requests.iter().all(|it| it.released_days_ms.contains(day)) || !holds(Dropped::ConfirmedReleases)
+        };
+        let confirmed_ms = self.requests.iter().map(|request| request.oldest_ms).min().unwrap_or_default();
+        (confirmed_ms, self.released_days_ms.iter().copied().filter(is_released).collect())
+    }
 }
 
 /// A primary with its standby and its backup job. It outlives the names of its lists.
@@ -63,6 +97,10 @@ struct Site {
     silent_until_ms: i64,
     /// The time and the state that a delayed standby has reached.
     standby: Option<(i64, State)>,
+    /// Whether that standby is disconnected whenever the job runs.
+    standby_is_away: bool,
+    /// Whether the job passes `--at-once`.
+    is_hasty: bool,
     backups: Vec<(i64, State)>,
     /// `None` if the job never runs `expire-bucket`.
     retention_days: Option<i64>,
@@ -113,8 +151,25 @@ impl World {
         let silent_until_ms = if dice.bool() && !holds(Dropped::WarningOfNoList) { i64::MAX } else { 0 };
         // A copy leaves no list in a bucket that its original had left, so the earlier backups remain those of the original.
         let (id, backups) = (self.places.len(), if state.has_left { Vec::new() } else { backups });
-        self.sites.push(Site { id, state, backups, retention_days, silent_until_ms, ..Site::default() });
+        let is_hasty = dice.bool();
+        self.sites.push(Site { id, state, backups, retention_days, silent_until_ms, is_hasty, ..Site::default() });
         self.start(self.sites.len() - 1);
+    }
+
+    /// Clones a running machine. The clone's job gives up all that it can before the next lists reveal the two to each other.
+    fn clone_running(&mut self, at: usize, dice: &mut Rng) {
+        let (Site { name, state, standby, .. }, id, clone) = (&self.sites[at], self.places.len(), self.sites.len());
+        let (name, state, standby) = (name.clone(), state.clone(), standby.clone());
+        self.sites.push(Site { id, name: name.clone(), state, standby, retention_days: Some(0), ..Site::default() });
+        self.sites[at].state.kept_days_ms.clone().into_iter().for_each(|day| self.release_day(clone, day));
+        for _ in 0..2 {
+            self.run_job(clone);
+            self.now_ms += 12 * HOUR_MS;
+        }
+        let (first, second) = if dice.bool() { (at, clone) } else { (clone, at) };
+        self.places.insert(name, self.sites[first].id);
+        self.leave_list(first);
+        self.start(second);
     }
 
     /// The server chooses a new name after a reboot, a failover or a restore.
@@ -220,21 +275,39 @@ impl World {
 
     fn run_job(&mut self, at: usize) {
         let Some(days) = self.sites[at].retention_days else { return };
-        let entry = self.new_entry(&self.sites[at].name.clone(), Kind::Horizon);
         let (oldest_ms, site) = (self.now_ms - days * DAY_MS, &mut self.sites[at]);
         site.backups.retain(|(time, _)| *time >= oldest_ms || site.yearly.contains_key(&day_of(*time)));
+        let is_at_once = site.is_hasty;
+        self.expire(at, oldest_ms, is_at_once);
+    }
+
+    /// Passes today as the oldest backup, and corrects that only after the other jobs have run for days.
+    fn mistype_date(&mut self, at: usize) {
+        self.expire(at, self.now_ms, false);
+        self.now_ms += 4 * DAY_MS;
+        (0..self.sites.len()).filter(|other| *other != at).for_each(|other| self.run_job(other));
+        self.run_job(at);
+    }
+
+    fn expire(&mut self, at: usize, oldest_ms: i64, is_at_once: bool) {
+        let entry = self.new_entry(&self.sites[at].name.clone(), Kind::Horizon);
+        let site = &mut self.sites[at];
         site.yearly.values_mut().for_each(|is_recorded| *is_recorded = true);
-        let standby = site.standby.as_ref().filter(|_| holds(Dropped::Standbys));
+        let (oldest_ms, released_days_ms) = site.state.request(self.now_ms, oldest_ms, is_at_once);
+        let is_known = holds(Dropped::Standbys) && (!site.standby_is_away || holds(Dropped::NotesOfStandbys));
+        let standby = site.standby.as_ref().filter(|_| is_known);
         let stated = Expiry {
             oldest_backup_ms: standby.map_or(oldest_ms, |(time, _)| oldest_ms.min(*time)),
             kept_days_ms: site.state.kept_days_ms.iter().copied().collect(),
-            released_days_ms: site.state.released_days_ms.iter().copied().collect(),
+            released_days_ms,
             inherited_ms: site.state.inherited_ms,
             ..Expiry::default()
         };
 
         let mut census = self.census();
         let horizon = census.state(entry.clone(), stated);
+        let State { kept_days_ms, released_days_ms, .. } = &mut self.sites[at].state;
+        kept_days_ms.extend(horizon.kept_days_ms.iter().filter(|day| !released_days_ms.contains(day)));
         self.entries.insert(entry, (List::default(), Some(horizon.clone())));
         let (needed, obsolete) = census.split_entries();
         let mut kept = Kept::new(&needed, &horizon);
@@ -300,13 +373,15 @@ impl World {
             189..192 if can_list && count > 1 => self.leave_bucket(at),
             192..194 if can_list => self.dismiss_by_mistake(at),
             194..196 if site.standby.is_none() || dice.u32(..8) == 0 => {
-                site.standby = Some((now_ms, site.state.clone()));
+                (site.standby, site.standby_is_away) = (Some((now_ms, site.state.clone())), dice.bool());
             }
             196..198 => self.keep_day(at, dice.bool()),
             198 if let Some(day) = dice.choice(site.yearly.keys().copied().collect::<Vec<_>>()) => {
                 self.release_day(at, day);
             }
             199 => site.retention_days = Some(dice.i64(0..40)),
+            200 if can_list && count < 4 => self.clone_running(at, dice),
+            201 if site.retention_days.is_some() => self.mistype_date(at),
             _ => {}
         }
     }
@@ -323,9 +398,10 @@ impl World {
         let days = day_of(BEGIN_MS)..=self.now_ms;
         for at in 0..self.sites.len() {
             (self.sites[at].standby, self.sites[at].retention_days) = (None, Some(1));
+            self.sites[at].is_hasty |= self.sites[at].state.has_left;
             days.clone().step_by(DAY_MS as usize).for_each(|day| self.release_day(at, day));
         }
-        for _ in 0..4 {
+        for _ in 0..5 {
             self.now_ms += 10 * DAY_MS;
             (0..self.sites.len()).for_each(|at| self.leave_list(at));
             (0..self.sites.len()).for_each(|at| self.run_job(at));
@@ -339,7 +415,7 @@ fn play(seed: u64) -> Result<World, usize> {
     let mut dice = Rng::with_seed(seed);
     let mut world = World::new(&mut dice);
     // Each history has many of a few rare actions, and lacks the others.
-    let rare: Vec<u32> = (0..4).map(|_| dice.u32(178..200)).chain([170, 181]).collect();
+    let rare: Vec<u32> = (0..4).map(|_| dice.u32(178..202)).chain([170, 181]).collect();
     for step in 0..STEPS {
         let action = if dice.u32(..8) == 0 { rare[dice.usize(..rare.len())] } else { dice.u32(..170) };
         let before = (world.removed, world.places.len());
@@ -360,7 +436,7 @@ fn no_server_and_no_retained_backup_loses_an_object() {
         world.give_up_the_past();
         let needed: BTreeSet<String> = world.sites.iter().flat_map(|site| site.state.objects.clone()).collect();
         assert_eq!(world.objects, needed, "seed {seed}");
-        assert!(world.entries.len() <= 3 * world.sites.len() && world.unnamed.is_none(), "seed {seed}");
+        assert!(world.entries.len() <= 4 * world.sites.len() && world.unnamed.is_none(), "seed {seed}");
     }
     assert!(removed > 1000, "the expiries have removed only {removed} objects");
 }
@@ -380,7 +456,15 @@ fn dropping_any_rule_loses_an_object() {
         Rule::UploadsBeforeList,
         Rule::UploadsAfterList,
     ];
-    let others = [Dropped::Standbys, Dropped::DaysInDatabase, Dropped::WarningOfNoList, Dropped::Places];
+    let others = [
+        Dropped::Standbys,
+        Dropped::NotesOfStandbys,
+        Dropped::Confirmation,
+        Dropped::ConfirmedReleases,
+        Dropped::DaysInDatabase,
+        Dropped::WarningOfNoList,
+        Dropped::Places,
+    ];
     for rule in rules.map(Dropped::Rule).into_iter().chain(others) {
         DROPPED.set(Some(rule));
         let is_missed = (0..20 * SEEDS).any(|seed| play(seed).is_err());
