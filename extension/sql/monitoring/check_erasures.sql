@@ -22,15 +22,15 @@ CREATE OR REPLACE FUNCTION coldfront._remnant_removal(p coldfront.erasure_remnan
     SELECT format('DELETE FROM coldfront.erasure_remnant WHERE (table_uuid, place) = (%L, %L);', p.table_uuid, p.place);
 $$;
 
--- Returns a statement only if the server was this one. Any other may be stopped, or be the original of this copy.
+-- Never returns a statement, because the server may be stopped, or be the original of this copy.
 CREATE OR REPLACE FUNCTION coldfront._dismissal_remedy(p_bucket text, p_server text) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format(CASE WHEN bool_or(o.server = ANY (b.former_servers::text[]) AND o.place = b.survey ->> 'place'
-                                    AND o.listed_at_ms <= coldfront._unix_ms(b.inherited_at))
-                       THEN 'SELECT coldfront.dismiss_server(%L);'
-                       ELSE 'Erase the rows on that server (%2$s). Only if it is gone for good, and has no backups '
-                            'that are older than those of this server, call coldfront.dismiss_server(%1$L).' END,
-                  p_server, coalesce(min(o.place), 'its place is unknown'))
+    SELECT CASE WHEN bool_or(o.server = ANY (b.former_servers::text[]) AND o.place = b.survey ->> 'place'
+                             AND o.listed_at_ms <= coldfront._unix_ms(b.inherited_at))
+                THEN coldfront._former_self_remedy(p_server)
+                ELSE format('Erase the rows on that server (%2$s). Only if it is gone for good, and has no backups '
+                            'that are older than those of this server, call coldfront.dismiss_server(%1$L).',
+                            p_server, coalesce(min(o.place), 'its place is unknown')) END
       FROM coldfront.offload_bucket AS b,
            jsonb_to_recordset(b.survey -> 'other_servers') AS o (server text, listed_at_ms bigint, place text)
      WHERE (b.url, o.server) = (p_bucket, p_server);
