@@ -15,9 +15,10 @@ from buckets import bucket_and_key, create_files, expire_bucket, offload, runnin
 from cloud import store_error
 from conftest import SCRATCH
 from published import location_of, read_with_duckdb
+from stack import wait_until
 from stepped_clock import set_back
 from stored import change, differences
-from traces import decoded
+from traces import Traces, decoded
 from warehouse import clone, findings, maintain, started
 
 pytestmark = pytest.mark.coldfront
@@ -90,6 +91,17 @@ class Site(Bare):
             for table in "erasure", "erasure_remnant", "erased_object":
                 assert MARKER not in str(db.execute(f"SELECT t::text FROM coldfront.{table} AS t").fetchall())
             return {url for (url,) in db.execute("SELECT url FROM coldfront.erased_object")}
+
+    def cached_traces(self):
+        """Offloads the table, and reads it until the cache on disk has the marker."""
+        traces = Traces(self, MARKER)
+        assert "data file" in traces.places()
+        self.offload()
+        self.pg.stop()
+        self.pg.start()
+        self.run("SELECT max(v || n) FROM facts")
+        wait_until("the cache to have the row", lambda: "cache" in traces.on_server(self.pg))
+        return traces
 
     def publishes_the_row(self):
         with self.connect() as db:
@@ -194,6 +206,30 @@ def test_an_erasure_publishes_after_a_restart(site):
     site.erase()
     assert not site.publishes_the_row()
     assert site.reports("other engines") == []
+
+
+@pytest.mark.slow
+def test_an_erasure_soon_after_a_restart_is_published_without_a_call(site):
+    """The server must watch the marks for one interval before it publishes, as it does with the defaults."""
+    site.offload(DAILY)
+    site.pg.stop()
+    site.pg.settings |= {"coldfront.mark_interval": "1h", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s"}
+    site.pg.start()
+    with site.connect() as db:
+        wait_until("the mark of this run", lambda: db.execute("SELECT FROM coldfront.server_run").rowcount, 60, site.pg.log)
+    site.pg.stop()
+    site.pg.start()
+    site.erase()
+    assert site.publishes_the_row() and len(site.reports("other engines")) == 1
+    site.clock.step(2 / 24)
+    wait_until("the publication", lambda: not site.reports("other engines"), 90, site.pg.log)
+    assert not site.publishes_the_row()
+
+
+def test_an_erasure_empties_the_cache_on_disk(site):
+    traces = site.cached_traces()
+    site.erase()
+    assert "cache" not in traces.on_server(site.pg)
 
 
 def test_a_publication_is_reported_while_it_shows_the_row(site, store):
