@@ -25,7 +25,9 @@ from probe import fails
 from pyiceberg.table import StaticTable
 from rollup_tables import computed_rows
 from stack import wait_until
+from stepped_clock import set_back
 from stored import change, differences
+from warehouse import clone, started
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
@@ -375,6 +377,34 @@ def test_offloaded_and_published_files_stay_in_use(bucket_store, is_restored):
             buckets.offload(db, None)
             with bucket_store.failing():
                 assert_equal_to_heap(db, relations)
+
+
+@pytest.mark.slow
+def test_a_backup_from_before_the_update_keeps_its_objects(bucket_store, monkeypatch):
+    """Only the stored lists say what it needs, because the server has given up its objects and its former name."""
+    monkeypatch.setattr(bucket_store, "has_other_clocks", True)
+    with stored.offloaded("0.6.0", bucket_store) as server:
+        server.pg.stop()
+        backup, needed = clone(server.pg, "backup"), set(buckets.stub_files(server.pg).values())
+        server.pg.start()
+        with server.connect() as db:
+            former, day = db.execute("SELECT server, (listed_at AT TIME ZONE 'UTC')::date FROM coldfront.offload_bucket").fetchone()
+            db.execute(UPDATE)
+            bucket_store.give_key(db)
+            db.execute("SELECT coldfront.take_over()")
+            buckets.offload(db, None)
+            db.execute("SELECT coldfront.dismiss_server(%s)", [former])
+        server.pg.stop()
+        later = set_back(server, -60).now().date()
+        server.pg.start()
+        buckets.expire_bucket(server.pg, "--oldest-backup", day)
+        buckets.expire_bucket(server.pg, "--oldest-backup", later, "--keep-at", day)
+        with started(backup) as db:
+            db.execute(UPDATE)
+            bucket_store.give_key(db, buckets.READ)
+            assert_equal_to_heap(db, ["kept.tiered", "kept.published", "kept.converted"])
+        buckets.expire_bucket(server.pg, "--oldest-backup", later, "--release", day)
+        assert not needed & bucket_store.objects(stored.BUCKET).keys()
 
 
 @pytest.mark.slow
