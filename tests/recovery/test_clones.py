@@ -15,7 +15,7 @@ from bare import Bare
 from conftest import SCRATCH, Gates
 from every_table import CALL
 from probe import create, fails, within
-from stack import Postgres, Stack, wait_until
+from stack import REPO, Postgres, Stack, wait_until
 from warehouse import clone, files, findings, hide_move, maintain, metadata_file, started
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -315,14 +315,31 @@ def test_a_clone_on_another_machine_changes_no_table_of_a_rest_catalog(private_s
     restart(private_stack.pg, **RARELY)
     with private_stack.connect() as db:
         db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id; COMMIT; SELECT coldfront.drain('t')")
-        with started(clone(private_stack.pg, "clone")) as copy:
-            copy.execute("DELETE FROM t")
-            assert MOVED in str(fails(copy, "ALTER TABLE t ADD n int", "55000"))
-            assert "changes stay in PostgreSQL" in str(findings(copy, "copies"))
-            with copy.transaction(force_rollback=True):
-                copy.execute("SELECT coldfront.take_over()")
-            pass_interval(copy)
-            copy.execute("ALTER TABLE t ADD n int")
+    private_stack.pg.stop()
+    with started(clone(private_stack.pg, "clone")) as copy:
+        pass_interval(copy)
+        copy.execute("DELETE FROM t; INSERT INTO t SELECT generate_series(1, 15000)")
+        for statement in "ALTER TABLE t ADD n int", "SELECT coldfront.drain('t')":
+            assert MOVED in str(fails(copy, statement, "55000"))
+        assert "changes stay in PostgreSQL" in str(findings(copy, "copies"))
+        assert copy.execute("SELECT coldfront._due_drains()").fetchall() == []
+        private_stack.pg.start()
+        assert total(private_stack.pg) == 1
+        # The same server may have moved instead.
+        private_stack.pg.stop()
+        copy.execute("SELECT coldfront.take_over()")
+        copy.execute("SELECT coldfront.drain('t')")
+        copy.execute("ALTER TABLE t ADD n int")
+        assert copy.execute("SELECT count(*) FROM t").fetchone() == (15000,) and findings(copy, "copies") == []
+
+
+def test_the_containers_of_the_manual_have_fixed_host_names() -> None:
+    """Docker would choose another one for each new container, whose server would count as moved."""
+    texts = [path.read_text() for path in (*REPO.glob("docs/**/*.md"), *REPO.glob("docker/*.yml"), REPO / "README.md")]
+    commands = [command for text in texts for command in re.findall(r"docker run -(?:.*\\\n)*.*", text)]
+    services = [service for text in texts for service in re.split(r"\n\n", text) if re.search(r"image: coldfront\n|<<: \*other", service)]
+    assert commands and [command for command in commands if "--hostname" not in command] == []
+    assert services and [service for service in services if "hostname:" not in service] == []
 
 
 @pytest.mark.slow

@@ -1,13 +1,12 @@
 -- A REST catalog has one state of a table for all databases, so a copy must not write to the original's tables at all.
 -- src/engine/copy_guard.rs asks before each change.
 
--- A server that has moved may be a clone, which notices its original only by that one's next mark. A member of a mesh
--- need not wait; see _defers_to_predecessor().
+-- A server that has moved may be the clone of a stopped one, so it waits for take_over(). A member of a mesh need not
+-- wait; see _defers_to_predecessor().
 CREATE OR REPLACE FUNCTION coldfront._defers_to_original() RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN NOT coldfront._lake_is_embedded() AND coldfront._has_moved() AND coldfront._is_new_run()
-       AND NOT coldfront._bakery_armed();
+    RETURN NOT coldfront._lake_is_embedded() AND coldfront._has_moved() AND NOT coldfront._bakery_armed();
 END
 $$;
 
@@ -35,10 +34,9 @@ BEGIN
     PERFORM coldfront._notice_clone() WHERE (coldfront._this_run()).compared_at IS NULL;
     IF coldfront._may_change_tables(p_owner) THEN
         RETURN;
-    ELSIF coldfront._is_this_database(p_owner) AND coldfront._defers_to_original() THEN
+    ELSIF coldfront._is_this_database(p_owner) IS NOT FALSE AND coldfront._defers_to_original() THEN
         RAISE EXCEPTION 'coldfront: cannot change Iceberg table % yet, because %', p_ref, coldfront._why_maybe_copy()
-            USING ERRCODE = '55000',
-                  HINT = format('Try again after coldfront.mark_interval. %s.', coldfront._origin_advice());
+            USING ERRCODE = '55000', HINT = coldfront._origin_advice() || '.';
     END IF;
     PERFORM coldfront._require_silent_predecessor(p_ref) WHERE coldfront._is_this_database(p_owner) IS NOT FALSE;
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
