@@ -143,7 +143,7 @@ REVOKE EXECUTE ON FUNCTION coldfront._use_secret_in_recovery FROM coldfront_admi
 -- These act on the files of all databases.
 REVOKE EXECUTE ON FUNCTION coldfront.purge_unused_files(), coldfront._sweep_warehouse() FROM coldfront_admin;
 -- Only the worker in a copy calls these.
-REVOKE EXECUTE ON FUNCTION coldfront._separate_table, coldfront._keep_lake_name, coldfront._note_marked_owners
+REVOKE EXECUTE ON FUNCTION coldfront._separate_table, coldfront._keep_lake_name, coldfront._is_left_to_neighbor
     FROM coldfront_admin;
 -- These would give a table of any database an arbitrary owner.
 REVOKE EXECUTE ON FUNCTION coldfront._tell_former_owner, coldfront._note_new_owner FROM coldfront_admin;

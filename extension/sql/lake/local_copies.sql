@@ -20,7 +20,8 @@ DECLARE
     v      record;
 BEGIN
     SELECT * INTO v
-      FROM coldfront._ask_copies(jsonb_build_object('table', p_ref, 'uuid', v_uuid, 'bucket', p_bucket)::text,
+      FROM coldfront._ask_copies(jsonb_build_object('table', p_ref, 'uuid', v_uuid, 'bucket', p_bucket,
+                                                    'owner', coldfront._owner_id())::text,
                                  coalesce(v_wait, 60));
     IF FOUND THEN
         RAISE EXCEPTION 'coldfront: the files of % stay until database % has its own: %',
@@ -40,6 +41,13 @@ CREATE OR REPLACE FUNCTION coldfront._neighbor_of(p_owner text) RETURNS name
                 THEN split_part(p_owner, '/', 1) IN (
                          SELECT split_part(known, '/', 1)
                            FROM coldfront._current_identity() AS i, unnest(i.server || i.predecessors) AS known) END;
+$$;
+
+-- Returns a database of this cluster that owns a table of this one, if any.
+CREATE OR REPLACE FUNCTION coldfront._original_database() RETURNS name
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT min(coldfront._neighbor_of(noted_by)::text)::name
+      FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._tell_former_owner(p_database oid, p_request text) RETURNS text
@@ -100,17 +108,28 @@ CREATE OR REPLACE FUNCTION coldfront._note_new_owner(p_request jsonb) RETURNS vo
             OR split_part(dropped_by, '/', 2) = split_part(p_request ->> 'former', '/', 2));
 $$;
 
--- Runs in a database before it first answers that it owns all its tables. A take-over by release 0.6.0 changed only the
--- owner mark. The marks of other warehouses are not read, because an outage there would stop every database's removals.
-CREATE OR REPLACE FUNCTION coldfront._note_marked_owners() RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    WITH marked AS MATERIALIZED (
-        SELECT iceberg_table, coldfront._marked_owner(table_uuid) AS owner FROM coldfront.tiered_views
-         WHERE (SELECT coldfront._embedded_warehouse() = coldfront._default_warehouse()
-                       AND NOT current_setting('transaction_read_only')::boolean))
-    UPDATE coldfront.lake_token AS t SET noted_by = m.owner
-      FROM marked AS m
-     WHERE m.iceberg_table = t.iceberg_table AND m.owner <> t.noted_by AND coldfront._neighbor_of(m.owner) IS NOT NULL;
+-- Runs in a database that has the requested table, and returns whether another one owns that. A take-over by release
+-- 0.6.0 changed only the lake, so the database asks there before it trusts its own record.
+CREATE OR REPLACE FUNCTION coldfront._is_left_to_neighbor(p_ref text, p_request jsonb) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v       coldfront.lake_token := (SELECT t FROM coldfront.lake_token AS t WHERE iceberg_table = p_ref);
+    v_owner text;
+BEGIN
+    IF NOT coldfront._is_this_database(v.noted_by) THEN
+        RETURN true;
+    ELSIF coldfront._other_warehouse(p_ref) IS NOT NULL THEN
+        RAISE EXCEPTION 'its setting of coldfront.warehouse does not lead to the table' USING ERRCODE = '55000';
+    ELSIF coldfront._lake_is_embedded() THEN
+        v_owner := coldfront._marked_owner(coldfront._marked_uuid(p_ref));
+    -- A database that has never had a token has adopted the table, and shares it on purpose.
+    ELSIF v.tokens <> '{}' AND NOT coldfront._bakery_armed() THEN
+        v_owner := p_request ->> 'owner' WHERE coldfront._has_other_owner(p_ref, coldfront._token_if_shown(p_ref));
+    END IF;
+    UPDATE coldfront.lake_token SET noted_by = v_owner
+     WHERE iceberg_table = p_ref AND coldfront._neighbor_of(v_owner) IS NOT NULL;
+    RETURN FOUND;
+END
 $$;
 
 -- A transaction that has a snapshot from before the switch could not read the table afterward.
@@ -143,8 +162,6 @@ BEGIN
     ELSIF coldfront._is_being_restored(NULL) THEN
         -- A dump with references makes a copy too, whose undrained changes may not have arrived yet.
         RAISE EXCEPTION 'it is being restored' USING ERRCODE = '55006';
-    ELSIF v_entry.vec_columns <> '{}' THEN
-        RAISE EXCEPTION 'its table would lose a vector index' USING ERRCODE = '55006';
     END IF;
     PERFORM coldfront._require_idle_database();
     PERFORM coldfront.make_independent(v_entry.schema_name, v_entry.table_name);

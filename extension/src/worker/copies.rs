@@ -1,6 +1,7 @@
 //! Asks the other databases of the cluster to stop using the files of a table. See `sql/lake/local_copies.sql`.
 //!
-//! Each gets a worker as in a [census](super::census), until it has been found to own all its tables.
+//! Each gets a worker as in a [census](super::census), until it has been found to own all its tables. From then on, it
+//! gets one only for a table that it may have.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,6 +17,7 @@ use crate::{
 };
 
 const NEEDS_UPDATE: &str = "it needs ALTER EXTENSION coldfront UPDATE";
+const IN_USE: &str = "it is in use";
 const STEP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The two templates that initdb makes precede the database `postgres`, which can be the original of a copy. A worker in
@@ -30,6 +32,7 @@ fn may_share_tables(database: pg_sys::Oid) -> bool {
 pub fn ask(request: &str, limit: Duration) -> Option<(String, String)> {
     let mut asked = BTreeSet::from([process::database().to_u32()]);
     let mut failure = None;
+    let parsed: serde_json::Value = serde_json::from_str(request).unwrap_or_default();
     // The list is read again each time, because a copy may have been copied or dropped before its turn.
     loop {
         let databases = sweep::databases();
@@ -41,7 +44,7 @@ pub fn ask(request: &str, limit: Duration) -> Option<(String, String)> {
         }
         let is_open = |oid: &pg_sys::Oid| may_share_tables(*oid) && !asked.contains(&oid.to_u32());
         let open = databases.values().map(|(oid, _)| *oid).filter(is_open).collect();
-        let next = *unused::without_owners(open).first()?;
+        let next = *unused::without_strangers(open, parsed["uuid"].as_str()).first()?;
         asked.insert(next.to_u32());
         failure = census::ask(next, "coldfront_copy_main", request, limit).err().map(|cause| (next, cause));
     }
@@ -51,15 +54,15 @@ pub fn ask(request: &str, limit: Duration) -> Option<(String, String)> {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_copy_main(database: pg_sys::Datum) {
     census::answer(|request| {
-        let mut shared = Ok(Vec::new());
+        let mut requested = Ok(Vec::new());
         unused::note_owner_if(|| {
             census::connect(database);
-            let noted = try_transaction(note_marked_owners);
-            let is_certain = noted == Ok(true);
-            shared = noted.and_then(|_| try_transaction(|| shared_tables(request)));
-            is_certain && shared.as_ref().is_ok_and(Vec::is_empty)
+            let examined = try_transaction(|| examine(request));
+            let owns_all = matches!(examined, Ok((true, _)));
+            requested = examined.map(|(_, requested)| requested);
+            owns_all
         });
-        shared.and_then(|shared| shared.iter().flatten().try_for_each(|table| separate(table, request))).err()
+        requested.and_then(|tables| tables.iter().try_for_each(|table| separate(table, request))).err()
     });
 }
 
@@ -92,24 +95,23 @@ fn has_tokens() -> bool {
     tokens != 0 && catalog::is_extension_member(pg_sys::RelationRelationId, tokens.into())
 }
 
-/// Returns false if the database awaits its update, and so cannot tell yet whether its records are right.
-fn note_marked_owners() -> spi::Result<bool> {
-    match has_tokens() {
-        true if installation::is_current() => Spi::run("SELECT coldfront._note_marked_owners()").map(|()| true),
-        is_outdated => Ok(!is_outdated),
-    }
-}
-
-/// Returns an entry for each table that belongs to another database, with its name if it is the requested one.
-fn shared_tables(request: &str) -> spi::Result<Vec<Option<String>>> {
+/// Notes the UUIDs of this database's tables. Returns whether it has recorded itself as the owner of all, and its names
+/// for the requested one.
+fn examine(request: &str) -> spi::Result<(bool, Vec<String>)> {
     if !has_tokens() {
-        return Ok(Vec::new());
+        return Ok((true, Vec::new()));
     }
     Spi::connect(|client| {
-        client
-            .select(include_str!("../../sql/query/shared_tables.sql"), None, &[request.into()])?
-            .map(|row| row.get(1))
-            .collect()
+        // An update can change the records.
+        let (mut owns_all, mut requested) = (installation::is_current(), Vec::new());
+        for row in client.select(include_str!("../../sql/query/shared_tables.sql"), None, &[request.into()])? {
+            if let Some(uuid) = row.get::<String>(1)? {
+                unused::note_table(&uuid);
+            }
+            owns_all &= row.get(2)? != Some(true);
+            requested.extend(row.get::<String>(3)?);
+        }
+        Ok((owns_all, requested))
     })
 }
 
@@ -119,13 +121,13 @@ fn separate(table: &str, request: &str) -> Result<(), String> {
         return Err(NEEDS_UPDATE.into());
     }
     let steps = Steps::new(STEP_TIMEOUT);
-    let copy = || {
-        Spi::get_one_with_args::<String>(
-            "SELECT coldfront._separate_table($1, $2::jsonb)",
-            &[table.into(), request.into()],
-        )
-    };
-    if let Some(new) = steps.run(copy).unwrap_or_else(|| Err("it is in use".into()))? {
+    let arguments = || [table.into(), request.into()];
+    let is_shared = || Spi::get_one_with_args("SELECT coldfront._is_left_to_neighbor($1, $2::jsonb)", &arguments());
+    if steps.run(is_shared).ok_or(IN_USE)?? != Some(true) {
+        return Ok(());
+    }
+    let copy = || Spi::get_one_with_args::<String>("SELECT coldfront._separate_table($1, $2::jsonb)", &arguments());
+    if let Some(new) = steps.run(copy).ok_or(IN_USE)?? {
         let rename =
             || Spi::run_with_args("SELECT coldfront._keep_lake_name($1, $2)", &[new.as_str().into(), table.into()]);
         steps.attempt("give a copied table its former name in the lake", rename);

@@ -6,6 +6,7 @@
 
 use std::{
     cell::Cell,
+    hash::{DefaultHasher, Hash, Hasher},
     sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst},
 };
 
@@ -23,6 +24,8 @@ use crate::{
 
 /// Any further databases are simply visited.
 const FINDINGS_MAX: usize = 4096;
+/// With 10,000 tables in the cluster, a database is visited needlessly for one table in 50.
+const TABLE_WORDS: usize = 8192;
 
 type Findings = [AtomicU64; FINDINGS_MAX];
 
@@ -32,6 +35,8 @@ struct Shared {
     findings: Findings,
     /// The same for the databases that own all their tables.
     owners: Findings,
+    /// A Bloom filter of the tables that those have. Two databases can both take themselves for the owner of one table.
+    tables: [AtomicU64; TABLE_WORDS],
 }
 
 // SAFETY: the struct is plain data without pointers into process-local memory.
@@ -53,7 +58,8 @@ pub fn init() {
         SHARED = Shared {
             generation: 1.into(),
             findings: [const { AtomicU64::new(0) }; FINDINGS_MAX],
-            owners: [const { AtomicU64::new(0) }; FINDINGS_MAX]
+            owners: [const { AtomicU64::new(0) }; FINDINGS_MAX],
+            tables: [const { AtomicU64::new(0) }; TABLE_WORDS]
         }
     );
 }
@@ -76,6 +82,19 @@ pub(super) fn note_owner_if(examine: impl FnOnce() -> bool) {
     note_if(&SHARED.get().owners, examine);
 }
 
+/// Records that this database has the table with a UUID.
+pub(super) fn note_table(uuid: &str) {
+    let (word, bit) = table_bit(process::database(), uuid);
+    word.fetch_or(bit, SeqCst);
+}
+
+fn table_bit(database: Oid, uuid: &str) -> (&'static AtomicU64, u64) {
+    let mut hasher = DefaultHasher::new();
+    (database.to_u32(), uuid).hash(&mut hasher);
+    let hash = hasher.finish();
+    (&SHARED.get().tables[(hash / 64) as usize % TABLE_WORDS], 1 << (hash % 64))
+}
+
 fn note_if(findings: &Findings, examine: impl FnOnce() -> bool) {
     let generation = SHARED.get().generation.load(SeqCst);
     if examine() {
@@ -90,9 +109,15 @@ pub(super) fn without_unused(databases: Vec<Oid>) -> Vec<Oid> {
     without(&SHARED.get().findings, databases)
 }
 
-/// Returns the databases that may use a table of another one.
-pub(super) fn without_owners(databases: Vec<Oid>) -> Vec<Oid> {
-    without(&SHARED.get().owners, without_unused(databases))
+/// Returns the databases that may use a table of another one, or may have the table with a UUID.
+pub(super) fn without_strangers(databases: Vec<Oid>, uuid: Option<&str>) -> Vec<Oid> {
+    let mut databases = without_unused(databases);
+    // A finding is recorded after its tables, so it must be read before them.
+    let unknown = without(&SHARED.get().owners, databases.clone());
+    let may_have =
+        |database| uuid.map(|uuid| table_bit(database, uuid)).is_some_and(|(word, bit)| word.load(SeqCst) & bit != 0);
+    databases.retain(|database| unknown.contains(database) || may_have(*database));
+    databases
 }
 
 fn without(findings: &Findings, mut databases: Vec<Oid>) -> Vec<Oid> {
