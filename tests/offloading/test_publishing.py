@@ -13,7 +13,7 @@ from pyiceberg.exceptions import RESTError
 from rest_endpoint import PASSWORD, running
 from stack import wait_until
 from stored import change
-from warehouse import clone, findings, hide_move, maintain, started
+from warehouse import clone, findings, hide_move, maintain, new_database, started
 
 pytestmark = pytest.mark.coldfront
 SITE_SETTINGS = {"coldfront.maintenance_naptime": "1s", "coldfront.mark_interval": "2s"}
@@ -245,6 +245,53 @@ def test_a_database_that_is_given_the_path_of_another_publishes_none_of_its_tabl
         create_files(staging, "fresh", files=1, rows=7)
         refusals(staging, 2)
         assert bucket_store.objects(bucket, "tables") == before
+
+
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize("call", ["offload", "take_over"])
+def test_a_template_copy_does_not_publish_the_rows_that_its_original_has_erased(keyed_site, bucket_store, call):
+    bucket, name = bucket_store.new_bucket(), keyed_site.pg.dbname
+    with keyed_site.connect() as db:
+        create_files(db, "facts", files=1)
+        offload(db, bucket, more=HOURLY)
+    with keyed_site.connect(dbname="postgres") as admin:
+        admin.execute(f"CREATE DATABASE staging TEMPLATE {name}")
+    with keyed_site.connect() as db, keyed_site.connect(dbname="staging", options="-csearch_path=public") as copy:
+        change(db, "facts", "DELETE FROM {} WHERE id = 1")
+        db.execute("CALL coldfront.erase_deleted_rows('facts')")
+        # After a failover, the call is made in each database.
+        copy.execute("SELECT coldfront.take_over()")
+        wait_until("the copy's task", lambda: location_of(copy, "facts") or "template" in str(findings(copy, "buckets")), 90)
+        assert not bucket_store.objects(bucket, "tables/staging")
+        if call == "offload":
+            create_files(copy, "fresh", files=1, rows=7)
+            offload(copy, bucket, "fresh", more=HOURLY)
+            assert is_published(bucket_store, copy, "fresh") and location_of(copy, "facts") is None
+            assert findings(copy, "buckets") == []
+            return
+    with keyed_site.connect(dbname="postgres") as admin:
+        admin.execute(f"ALTER DATABASE {name} RENAME TO former; ALTER DATABASE staging RENAME TO {name}")
+    with keyed_site.connect() as db:
+        db.execute("SELECT coldfront.take_over()")
+        wait_until("the successor's rows", lambda: is_published(bucket_store, db, "facts"), 90, keyed_site.pg.log)
+
+
+@pytest.mark.slow
+def test_no_database_of_a_rehearsal_publishes_once_one_is_independent(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+    with recovery.followed_by_failover(keyed_site), keyed_site.connect() as db:
+        new_database(keyed_site.pg, "other").close()
+        create_files(db, "facts", files=1)
+        offload(db, bucket, more=HOURLY)
+    with keyed_site.connect() as db, keyed_site.connect(dbname="other") as other:
+        other.execute("SELECT coldfront.make_independent()")
+        before = bucket_store.objects(bucket, "tables")
+        change(db, "facts", "UPDATE {} SET v = 'masked'")
+        assert [message for message in offload(db, bucket, more=HOURLY) if "belongs to another server" in message]
+        assert bucket_store.objects(bucket, "tables") == before
+        # This corrects a call on the wrong server.
+        db.execute("SELECT coldfront.take_over()")
+        wait_until("the new rows", lambda: is_published(bucket_store, db, "facts"), 90, keyed_site.pg.log)
 
 
 @pytest.mark.slow

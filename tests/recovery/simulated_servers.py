@@ -12,16 +12,21 @@ from pathlib import Path
 import psycopg
 
 SCHEMAS = ["s0", "s1", "s2", "s3"]
+# This stands for a further database of one of those servers.
+SIBLING = "sibling"
 SQL = Path(__file__).parents[2] / "extension/sql"
 # The functions that run unchanged. Any other one that they call does nothing, unless it is in STUBS.
 FILES = """lake/original lake/server_identity lake/succession lake/run_marks lake/file_owner lake/copy_guard lake/table_owner
     lake/unaccounted_commits offload/inheritance offload/publication offload/horizon monitoring/check_copies monitoring/check_buckets"""
 OTHERS = """take_over take_over_dropped_tables make_independent _make_independent _is_own_table _upkeep_tasks _check_found_table _error_of
-    _owner_id _entry_policy _offload_obstacle _registered _kind _view_of _lake_is_embedded _can_list _identify _with_position _unix_ms _published_names"""
+    _owner_id _entry_policy _offload_obstacle _registered _kind _view_of _lake_is_embedded _can_list _identify _with_position _unix_ms _published_names
+    _end_succession _original_database _neighbor_of"""
 STUBS = {
     "_server_id": "SELECT current_setting('model.timeline') || '/' || last_value FROM coldfront.stamp",
     "_renew_directory_stamp": "SELECT setval('coldfront.stamp', nextval('model.stamps'))",
     "_directory_stamp": "SELECT current_setting('model.running_neighbor')",
+    "_declare_copy": "DELETE FROM coldfront.copy_file; INSERT INTO coldfront.copy_file VALUES ($1)",
+    "_declared_copy": "TABLE coldfront.copy_file",
     "_primary_runs_in": "SELECT true",
     "_machine": "SELECT current_setting('model.machine')",
     "_run_id": "SELECT current_setting('model.run')",
@@ -58,15 +63,18 @@ BUILT_INS = {
     r"'(data_directory|coldfront\.mark_interval|coldfront\.warehouse)'": lambda found: f"'model.{found[1].removeprefix('coldfront.')}'",
     r"pg_read_file\(format\('pg_wal.*?true\)": "current_setting('model.history')",
     r"pg_control_system\(\)": "(SELECT split_part(current_setting('model.timeline'), '/', 1) AS system_identifier)",
+    r"\bpg_database\b": "model.databases",
     r"coldfront_catalog\.": "coldfront.",
 }
 WORLD = """SET session_replication_role = replica; SET check_function_bodies = off; SET client_min_messages = error;
     SET jit = off; SET plan_cache_mode = force_generic_plan;
     CREATE SCHEMA model; CREATE SEQUENCE model.stamps; CREATE TABLE public.t ();
+    CREATE VIEW model.databases AS SELECT oid, CASE oid WHEN own THEN current_database() ELSE 'template' END AS datname
+        FROM CAST(current_setting('model.database') AS oid) AS own, LATERAL (SELECT own UNION SELECT 1) AS d (oid);
     CREATE FUNCTION model.get(text) RETURNS text RETURN nullif(current_setting('model.file_' || md5($1), true), '');
     CREATE FUNCTION model.put(text, text) RETURNS jsonb LANGUAGE plpgsql AS $$ BEGIN
         RAISE INFO 'file_%', md5($1) USING DETAIL = set_config('model.file_' || md5($1), $2, false); RETURN NULL; END $$"""
-EXTRAS = """CREATE SEQUENCE coldfront.stamp;
+EXTRAS = """CREATE SEQUENCE coldfront.stamp; CREATE TABLE coldfront.copy_file (server text);
     CREATE VIEW coldfront.iceberg_tables AS SELECT 'ice' AS catalog_name, 'lake' AS table_namespace, split_part(iceberg_table, '.', 3) AS table_name,
         'TABLE' AS iceberg_type, format('/%s/x', current_setting('model.lake')) AS metadata_location FROM coldfront.tiered_views"""
 FUNCTIONS = """SELECT proname, format('CREATE OR REPLACE FUNCTION coldfront.%I(%s) RETURNS %s', proname, pg_get_function_arguments(oid),
@@ -100,12 +108,13 @@ class Schemas:
         relations = db.execute("SELECT relname FROM pg_class WHERE relnamespace = 'coldfront'::regnamespace AND relkind IN ('r', 'v')")
         self.tables = sorted(used & {name for (name,) in relations})
         functions = sorted(used & set(self.sources))
-        self.names = {*self.tables, *functions, "stamp", "iceberg_tables"}
+        self.names = {*self.tables, *functions, "stamp", "copy_file", "iceberg_tables"}
         script = [f"CREATE TABLE coldfront.{name} (LIKE ORIGINAL.{name} INCLUDING DEFAULTS INCLUDING INDEXES)" for name in self.tables]
         script += [EXTRAS, *map(self.sources.get, functions)]
         script += [default for (default,) in db.execute(DEFAULTS, [[f"coldfront.{name}" for name in self.tables]])]
-        db.execute(f"{WORLD}; SET model.mark_interval = '5min'")
-        for schema in SCHEMAS:
+        db.execute(f"{WORLD}; SET model.mark_interval = '5min'; SET model.database = 1")
+        self.tables.append("copy_file")
+        for schema in [*SCHEMAS, SIBLING]:
             db.execute(f"CREATE SCHEMA {schema};" + self.translate(";".join(script), schema).replace("ORIGINAL.", "coldfront."))
 
     def keep_file(self, notice: psycopg.errors.Diagnostic) -> None:
@@ -123,7 +132,7 @@ class Schemas:
 
     def rewrite(self, function: str, old: str = "", new: str = "") -> None:
         """Replaces a part of a function on all servers. Without a part, it restores the function."""
-        self.db.execute("".join(self.translate(self.sources[function].replace(old, new), schema) for schema in SCHEMAS))
+        self.db.execute("".join(self.translate(self.sources[function].replace(old, new), schema) for schema in [*SCHEMAS, SIBLING]))
 
     def fill(self, schema: str, source: str | None) -> None:
         """Gives a server the rows and the stamp of another one, or no rows."""

@@ -281,7 +281,7 @@ def test_independence_keeps_the_definition_and_can_be_rolled_back(embedded: Post
         with embedded.connect(dbname="postgres") as admin:
             admin.execute(f"CREATE DATABASE shaped TEMPLATE {name}")
             with embedded.connect(dbname="shaped", options="-c search_path=public") as copy, embedded.connect(dbname="shaped") as reader:
-                call, hints = "SELECT coldfront.make_independent('public', 'shaped')", []
+                call = "SELECT coldfront.make_independent('public', 'shaped')"
                 fails(copy, "SELECT coldfront.make_independent('public')", "22023")
                 fails(copy, "SELECT coldfront.make_independent('public', 'shaped_was')", "42P01")
                 fails(copy, f"BEGIN READ ONLY; {call}", "25006")
@@ -293,14 +293,11 @@ def test_independence_keeps_the_definition_and_can_be_rolled_back(embedded: Post
                 wait_until("the new files to be removed", lambda: files(embedded.dir / "lake/public") == before)
                 assert differences(reader, "public.shaped") == []
                 reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-                copy.add_notice_handler(lambda notice: hints.extend(CALL.findall(notice.message_hint or "")))
                 copy.execute(call)
                 fails(reader, "TABLE public.shaped", "40001")
                 reader.execute("ROLLBACK")
                 assert differences(reader, "public.shaped") == [] and copy.execute(layout).fetchone() == expected
                 assert copy.execute("SELECT sum(n) FROM yearly").fetchone() == (99,)
                 fails(copy, "INSERT INTO shaped (id) VALUES (7)", "23505")
-                (train,) = hints
-                copy.execute(train)
-                assert differences(copy, "shaped") == []
+                assert copy.execute("SELECT prunes FROM coldfront.vector_indexes()").fetchall() == [(True,)]
             admin.execute("DROP DATABASE shaped (FORCE)")

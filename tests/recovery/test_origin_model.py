@@ -20,7 +20,7 @@ import pytest
 from bare import Bare
 from conftest import SCRATCH
 from server_kinds import ALWAYS, QUIET
-from simulated_servers import SCHEMAS, Schemas
+from simulated_servers import SCHEMAS, SIBLING, Schemas
 
 pytestmark = pytest.mark.coldfront
 
@@ -97,7 +97,7 @@ class World:
     def run(self, server: Server, statement: str) -> list[tuple]:
         self.now += 0.001
         strays = json.dumps(sorted(self.commits.get(server.table, set()) - server.commits))
-        facts = {"running_neighbor": "", "now": self.now, "strays": strays} | server.facts
+        facts = {"database": 1, "running_neighbor": "", "now": self.now, "strays": strays} | server.facts
         return self.schemas.run(server.schema, facts, statement.replace("$table", f"'{server.table}'::text"))
 
     def allows(self, server: Server, *calls: str) -> bool:
@@ -121,10 +121,12 @@ class World:
 
     def limit(self, server: Server, action: str) -> str | None:
         """Names the limit of docs/operations/copies.md or docs/internals/copies.md that lets a copy act as the original."""
-        if server.blind_since and (not server.has_moved or action == "write"):
+        if server.has_moved:
+            return None
+        if server.blind_since:
             is_new = self.now - server.facts["started_at"] < INTERVAL_S
             is_behind = server.source.commits > server.commits
-            if not (is_new and (action == "publish" or server.has_moved) or action == "remove" and is_behind):
+            if not (is_new and action == "publish" or action == "remove" and is_behind):
                 return "a clone notices its original only by a mark that is newer than the snapshot"
         if action == "remove":
             return None
@@ -143,8 +145,8 @@ class World:
             self.run(server, task)
         if self.run(server, "SELECT coldfront._note_run()")[0][0]:
             self.run(server, "SELECT coldfront._renew_mark()")
-        # A limit: until the call, a server that has moved leaves no marks in a bucket, and so counts as silent.
-        if self.lake == "bucket" and server.has_moved:
+        # A limit: until the call, a server that has moved or was displaced leaves no marks in a bucket, and so counts as silent.
+        if self.lake == "bucket" and (server.has_moved or self.run(server, "SELECT 1 FROM coldfront.offload_bucket WHERE named_on = 'unknown'")):
             return
         self.marks[self.identity(server)] = self.now
         for name, marks in server.readings.items():
@@ -247,7 +249,7 @@ class World:
         server.may_remove, server.has_moved = False, True
         if server is server.line.original:
             server.line.must_remove = False
-            server.line.must_serve &= self.lake != "bucket"
+            server.line.must_serve &= self.lake == "warehouse"
         self.start(server)
 
     def copy(self, source: Server, kind: str) -> Server:
@@ -268,6 +270,8 @@ class World:
         self.run(source, "SELECT coldfront._record_identity()")
         self.schemas.fill(schema, source.schema)
         system, timeline = source.facts["timeline"].split("/")
+        if kind == "pg_upgrade":
+            self.run(new, "DELETE FROM coldfront.copy_file")
         if kind in SUCCESSORS:
             new.readings[self.identity(source)] = []
         if kind not in CLONES:
@@ -292,6 +296,51 @@ class World:
         line.must_remove = False
         self.start(new)
 
+    def sibling(self, server: Server, **facts: object) -> Server:
+        """Gives a server a further database in the same state."""
+        self.schemas.fill(SIBLING, server.schema)
+        return replace(server, schema=SIBLING, facts=server.facts | facts)
+
+    def could_serve(self, database: Server, mark: str = "null") -> bool:
+        """Whether a database would write or publish if all other servers were silent."""
+        self.run(database, "UPDATE coldfront.server_identity SET has_marked = true; DELETE FROM coldfront.predecessor WHERE NOT is_dismissed")
+        if self.lake == "rest":
+            return self.run(database, "SELECT coldfront._may_change_tables(noted_by) FROM coldfront.lake_token")[0][0]
+        self.run(database, "DELETE FROM coldfront.server_run")
+        return self.run(database, f"SELECT coldfront._due_publication($table) IS NOT NULL AND coldfront._publication_obstacle($table, '{mark}') IS NULL")[0][0]
+
+    def require_copy(self, sibling: Server, server: Server) -> None:
+        """A database of a rehearsal shares only the data directory with the one that has become independent."""
+        self.run(sibling, "DELETE FROM coldfront.copy_file")
+        self.schemas.db.execute(f"INSERT INTO {SIBLING}.copy_file TABLE {server.schema}.copy_file")
+        self.schemas.db.execute(f"SELECT setval('{SIBLING}.stamp', last_value) FROM {server.schema}.stamp")
+        self.require(not self.could_serve(sibling), server, "has a database that is not a copy")
+        self.run(sibling, ";".join(["SELECT", *(task for (task,) in self.run(sibling, "SELECT coldfront._upkeep_tasks(false)") if "identity" in task)]))
+        self.run(sibling, "DELETE FROM coldfront.copy_file")
+        self.require(not self.could_serve(sibling), server, "has a database that is not a copy on its standbys")
+
+    def copy_template(self, server: Server) -> None:
+        """A template copy publishes nothing that it has inherited, and its calls decide nothing for the server."""
+        self.note(server, "gets a template copy")
+        copy, declared = self.sibling(server, database=2), "SELECT coldfront._declared_copy()"
+        if self.lake == "bucket":
+            # The original wants to remove files. Then comes the call after a failover, or a policy for another table.
+            self.run(copy, "SELECT coldfront.make_independent('public', 't'); DELETE FROM coldfront.published_table")
+            copy.table = self.run(copy, "SELECT iceberg_table FROM coldfront.tiered_views")[0][0]
+            self.run(copy, self.dice.choice(["SELECT", "SELECT coldfront.take_over()", "SELECT coldfront._name_bucket('s3://b')"]))
+            self.require(not self.could_serve(copy), server, "has a template copy that publishes")
+            copy = self.sibling(server, database=2)
+            self.run(copy, "SELECT coldfront.make_independent('public', 't')")
+        self.run(copy, "SELECT coldfront._end_succession()")
+        self.require(self.run(copy, declared) == self.run(server, declared), server, "was made a copy by a template copy")
+
+    def name_first_bucket(self, server: Server) -> None:
+        """A database of a rehearsal that had no bucket is given the path in which its original has begun to publish since."""
+        database = self.sibling(server)
+        mark = json.dumps({"owner": self.run(database, "SELECT * FROM coldfront._predecessors()")[0][0]})
+        self.run(database, f"DELETE FROM coldfront.published_table; DELETE FROM coldfront.offload_policy; DELETE FROM coldfront.offload_bucket; {PUBLISH}")
+        self.require(not self.could_serve(database, mark), server, "replaces a publication that it has not inherited")
+
     def follow_remedy(self, server: Server) -> bool:
         """Makes the call that fits the truth if check() offers one, and otherwise pastes the remedy."""
         for problem, remedy in self.run(server, CHECK):
@@ -309,7 +358,10 @@ class World:
                     self.stop(other)
         self.note(server, call)
         self.seen[re.search(r"\.(\w+)", call)[1]] += 1
+        sibling = self.sibling(server) if "make_independent()" in call and server.readings and self.lake != "warehouse" else None
         self.run(server, call)
+        if sibling:
+            self.require_copy(sibling, server)
         table = self.run(server, "SELECT iceberg_table FROM coldfront.tiered_views")[0][0]
         if "take_over" in call:
             self.require(server is server.line.original, server, "is a copy, and was told to take over")
@@ -374,6 +426,10 @@ class World:
                     self.jobs(server, is_compactor=False)
                 case "wait":
                     self.wait(self.dice.choice([1, 1, 3, 3, 7]))
+        if self.lake != "warehouse" and self.running():
+            self.copy_template(server := self.dice.choice(self.running()))
+            if self.lake == "bucket" and server.readings:
+                self.name_first_bucket(server)
         self.tidy_up()
         return self.seen
 
@@ -396,18 +452,25 @@ NEEDS = {
     ],
     "warehouse twin copy jobs": [("_require_no_rival", "coldfront._unaccounted_commit(p_ref)", "NULL")],
     "rest backup failover remedy start": [("_has_other_owner", "p_token IS NOT NULL", "false")],
-    "rest recovery copy stop wait": [("_current_identity", "coldfront._was_standby()", "true")],
-    "rest paused_standby copy stop wait": [("_current_identity", "no recovery target specified", "")],
-    "rest promotion failover wait": [("_current_identity", "IF v_succeeds OR", "IF")],
+    "rest recovery copy stop wait": [("_inferred_identity", "coldfront._was_standby()", "true")],
+    "rest paused_standby copy stop wait": [("_inferred_identity", "no recovery target specified", "")],
+    "rest promotion failover wait": [("_inferred_identity", "IF v_succeeds OR", "IF")],
     "rest promotion copy move wait": [("make_independent", "v_was_owner AND", "coldfront._owns_any_table() AND")],
     "rest promotion copy wait wait wait stop": [("_predecessor_seen_at", "3 * period", "period")],
     "rest promotion copy hour hour hour stop": [("_predecessor_seen_at", "'1 hour'", "'1 year'")],
     "rest promotion copy stop wait": [
-        ("_current_identity", "v_succeeds := false", "NULL"),
+        ("_inferred_identity", "v_succeeds := false", "NULL"),
         ("_doubts_succession", "coldfront._awaits_predecessor()", "false"),
         ("_disinherit", "v_predecessor IS NOT NULL", "false"),
     ],
-    "rest clone copy wait": [("_defers_to_original", "coldfront._is_new_run()", "false")],
+    "rest pg_upgrade copy remedy remedy": [
+        ("make_independent", "coldfront._end_succession()", "NULL"),
+        ("_current_identity", "v_count > cardinality(v.originals)", "false"),
+        ("_doubts_succession", "coldfront._has_original()", "false"),
+        ("_record_identity", "(c.server, c.originals)", "(c.server, i.originals)"),
+    ],
+    "rest promotion failover": [("_end_succession", "coldfront._original_database() IS NULL", "true")],
+    "rest clone copy stop wait": [("_defers_to_original", "coldfront._has_moved()", "coldfront._has_moved() AND coldfront._is_new_run()")],
     "rest twin copy start start wait": [
         ("_compare_marks", "ELSIF v_found.is_behind", "ELSIF false"),
         ("_compare_marks", "ELSIF v_found.is_later", "ELSIF false"),
@@ -415,9 +478,14 @@ NEEDS = {
     ],
     "bucket backup copy stop wait": [
         ("_state_horizon", "cause IS NOT NULL", "false"),
-        ("_current_identity", "v.originals := v.predecessors", "NULL"),
+        ("_inferred_identity", "v.originals := v.predecessors", "NULL"),
         ("_is_own_bucket", "coldfront._succeeds(named_on)", "true"),
-        ("_renounce_buckets", "SET publish = NULL", "SET publish = publish"),
+        ("_end_inherited_publications", "SET publish = NULL", "SET publish = publish"),
+    ],
+    "bucket promotion failover": [
+        ("_is_own_bucket", "named_in = coldfront._database_oid()", "true"),
+        ("_succeed_predecessors", "named_in NOT IN (SELECT oid FROM pg_database)", "true"),
+        ("_end_succession", "named_in <> coldfront._database_oid()", "false"),
     ],
     "bucket clone copy stop wait": [("_is_own_bucket", "NOT coldfront._has_moved()", "true")],
     "bucket twin copy wait": [("_publication_obstacle", "coldfront._awaits_marks()", "false")],

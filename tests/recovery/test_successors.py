@@ -16,7 +16,7 @@ from every_table import CALL, LEFT, create_tables
 from probe import fails
 from stack import PG_HOME, Postgres, Stack, wait_until
 from stored import change, differences
-from warehouse import files, findings, maintain, started
+from warehouse import files, findings, maintain, new_database, started
 
 pytestmark = pytest.mark.coldfront
 
@@ -162,6 +162,44 @@ def test_a_successor_changes_a_rest_catalog_only_once_its_predecessor_is_silent(
         assert ("public.t",) not in copy.execute("SELECT coldfront._due_drains()").fetchall()
         copy.execute("UPDATE coldfront.predecessor SET first_mark = last_mark")
         assert ("public.t",) in copy.execute("SELECT coldfront._due_drains()").fetchall()
+
+
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize(("kind", "has_seen_original"), [("promotion", False), ("promotion", True), ("pg_upgrade", False)])
+def test_no_database_of_a_rehearsal_changes_a_rest_catalog_once_one_is_independent(private_stack: Stack, kind: str, has_seen_original: bool) -> None:
+    original, drain = private_stack.pg, "SELECT coldfront.drain('t')"
+    original.stop()
+    # Without marks, the original counts as silent at once.
+    original.settings.update(SETTINGS | {"coldfront.mark_interval": "0"})
+    original.start()
+    with original.connect() as db, new_database(original, "other") as other:
+        fill(db)
+        private_stack.give_secrets(other)
+        other.execute("CREATE TABLE u USING iceberg AS SELECT 1 AS id")
+        # A closed database infers what it is only when the test opens it.
+        db.execute(f"ALTER DATABASE other ALLOW_CONNECTIONS {not has_seen_original}")
+    with successor(original, kind) as (server, copy):
+        # The session remembers that it may change this owner's tables.
+        copy.execute("BEGIN; ALTER TABLE t ADD c int; ROLLBACK")
+        if not has_seen_original:
+            original.stop()
+        with server.connect(dbname="postgres") as admin:
+            admin.execute("CREATE DATABASE twin TEMPLATE other")
+            admin.execute("ALTER DATABASE other ALLOW_CONNECTIONS true")
+        with server.connect(dbname="twin") as twin:
+            assert twin.execute(INDEPENDENCE).fetchone() == (1,)
+        assert copy.execute("SELECT coldfront._defers_to_predecessor()").fetchone() == (False,)
+        with server.connect(dbname="other") as other:
+            assert other.execute(INDEPENDENCE).fetchone() == (1,)
+        change(copy, "t", "INSERT INTO {} SELECT i, 'large' FROM generate_series(101, 15000) AS i", "UPDATE {} SET v = 'masked'")
+        for statement in drain, "ALTER TABLE t ADD c int", PURGE:
+            assert INDEPENDENCE in fails(copy, statement, "55000").diag.message_hint
+        assert "changes stay in PostgreSQL" in str(findings(copy, "copies"))
+        assert copy.execute("SELECT coldfront._due_drains()").fetchall() == []
+        assert copy.execute(INDEPENDENCE).fetchone() == (1,)
+        mask(copy)
+        assert differences(copy, "t") == findings(copy, "copies") == []
+    assert_intact(original)
 
 
 @pytest.mark.slow

@@ -18,11 +18,9 @@ CREATE OR REPLACE FUNCTION coldfront._why_maybe_copy() RETURNS text
     SELECT CASE WHEN coldfront._has_moved()
                     THEN 'this server was started on another machine or in another directory, and may be a clone'
                 ELSE (SELECT format('this server was %s from another one, which may still be needed',
-                                    CASE WHEN bool_and(coldfront._succeeds(regexp_replace(p, '/\d+', '')))
-                                         THEN 'promoted or upgraded' ELSE 'copied or restored' END)
-                        FROM coldfront._predecessors() AS p
-                       WHERE p NOT IN (SELECT owner FROM coldfront.predecessor WHERE is_dismissed)
-                      HAVING count(*) > 0) END;
+                                    CASE WHEN bool_and(is_replaced) THEN 'promoted or upgraded'
+                                         ELSE 'copied or restored' END)
+                        FROM coldfront._open_predecessors() HAVING count(*) > 0) END;
 $$;
 
 -- The same for the files of the lake. A server may always remove those on its own disk.

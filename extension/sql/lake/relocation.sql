@@ -148,7 +148,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._upkeep_tasks(p_relocates boolean) RETURNS SETOF text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('SELECT coldfront.%I()', task)
-      FROM (VALUES ('_record_identity', (coldfront._recorded_identity()).server <> coldfront._server_id()),
+      FROM (VALUES ('_record_identity', coldfront._recorded_identity() <> coldfront._current_identity()),
                    ('_start_mesh_repair',
                     coldfront._mesh_needs_repair() OR (p_relocates AND EXISTS (SELECT FROM coldfront.mesh_servers))),
                    ('_settle_backup_files', EXISTS (SELECT FROM coldfront.backup_file)),

@@ -12,6 +12,11 @@ CREATE OR REPLACE FUNCTION coldfront._was_standby() RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_was_standby_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._primary_runs_in(p_directory text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_primary_runs_in_wrapper';
+-- These write and read the _server_id() of a server that an administrator has declared to replace no other.
+CREATE OR REPLACE FUNCTION coldfront._declare_copy(p_server text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_declare_copy_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._declared_copy() RETURNS text
+    LANGUAGE c AS 'MODULE_PATHNAME', '_declared_copy_wrapper';
 
 -- Releases before 0.3.0 identified a server by its system identifier alone.
 INSERT INTO coldfront.server_identity (server, data_directory, predecessors)
@@ -45,8 +50,8 @@ CREATE OR REPLACE FUNCTION coldfront._recorded_identity() RETURNS coldfront.serv
      ORDER BY starts_with(i.server, c.system_identifier || '/') DESC, i.ctid LIMIT 1;
 $$;
 
--- Returns the row of coldfront.server_identity as it has to be for the running server.
-CREATE OR REPLACE FUNCTION coldfront._current_identity() RETURNS coldfront.server_identity
+-- Returns the recorded identity, advanced to the running server.
+CREATE OR REPLACE FUNCTION coldfront._inferred_identity() RETURNS coldfront.server_identity
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v          coldfront.server_identity := coldfront._recorded_identity();
@@ -85,13 +90,28 @@ BEGIN
 END
 $$;
 
+-- Returns the row of coldfront.server_identity as it has to be for the running server. A declaration in any database
+-- overrules the inference in all of them.
+CREATE OR REPLACE FUNCTION coldfront._current_identity() RETURNS coldfront.server_identity
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v       coldfront.server_identity := coldfront._inferred_identity();
+    v_count integer := array_position(v.predecessors || v.server, coldfront._declared_copy()) - 1;
+BEGIN
+    IF v_count > cardinality(v.originals) THEN
+        v.originals := v.predecessors[:v_count];
+    END IF;
+    RETURN v;
+END
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._record_identity() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.server_identity AS i
        SET (server, machine, data_directory, predecessors, originals, has_marked)
            = (c.server, c.machine, c.data_directory, c.predecessors, c.originals, c.has_marked)
       FROM coldfront._current_identity() AS c
-     WHERE i.server <> c.server AND i.server = (coldfront._recorded_identity()).server;
+     WHERE (i.server, i.originals) <> (c.server, c.originals) AND i.server = (coldfront._recorded_identity()).server;
 $$;
 
 -- A symbolic link can lead out of the data directory, so the paths are resolved before they are compared.

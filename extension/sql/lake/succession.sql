@@ -21,11 +21,23 @@ CREATE OR REPLACE FUNCTION coldfront._has_confirmed_succession() RETURNS boolean
     SELECT (coldfront._current_identity()).has_marked;
 $$;
 
+-- Returns the predecessors about which no call in this database has decided, and whether the server seems to replace
+-- each.
+CREATE OR REPLACE FUNCTION coldfront._open_predecessors(OUT owner text, OUT is_replaced boolean) RETURNS SETOF record
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p, coldfront._succeeds(regexp_replace(p, '/\d+', '')) FROM coldfront._predecessors() AS p
+     WHERE p NOT IN (SELECT owner FROM coldfront.predecessor WHERE is_dismissed);
+$$;
+
+-- Whether the server is known to be a copy, so that no silence lets this database act for its original.
+CREATE OR REPLACE FUNCTION coldfront._has_original() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront._open_predecessors() WHERE NOT is_replaced);
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._watched_predecessors() RETURNS SETOF text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p FROM coldfront._predecessors() AS p
-     WHERE coldfront._watches_marks() AND p NOT IN (SELECT owner FROM coldfront.predecessor WHERE is_dismissed)
-       AND coldfront._succeeds(regexp_replace(p, '/\d+', ''));
+    SELECT owner FROM coldfront._open_predecessors() WHERE coldfront._watches_marks() AND is_replaced;
 $$;
 
 -- Whether this database owns a table in a shared lake only because it follows another server.
@@ -84,7 +96,8 @@ $$;
 -- This and the next function do not contact the lake.
 CREATE OR REPLACE FUNCTION coldfront._doubts_succession() RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._awaits_predecessor() OR coldfront._predecessor_seen_at(p_reads_marks => false) IS NOT NULL;
+    SELECT coldfront._awaits_predecessor() OR coldfront._predecessor_seen_at(p_reads_marks => false) IS NOT NULL
+           OR coldfront._lake_is_shared() AND coldfront._has_original();
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._may_confirm_succession() RETURNS boolean
@@ -114,6 +127,11 @@ CREATE OR REPLACE FUNCTION coldfront._require_silent_predecessor(p_ref text) RET
 BEGIN
     IF coldfront._defers_to_predecessor() AND NOT EXISTS (
            SELECT FROM coldfront.lake_token WHERE iceberg_table = p_ref AND noted_by = coldfront._owner_id()) THEN
+        IF coldfront._has_original() THEN
+            RAISE EXCEPTION 'coldfront: cannot change Iceberg table %, because this server is a copy', p_ref
+                USING ERRCODE = '55000', DETAIL = 'coldfront.make_independent() has been called on it.',
+                      HINT = coldfront._origin_advice() || '.';
+        END IF;
         RAISE EXCEPTION 'coldfront: cannot change Iceberg table % yet, because %', p_ref,
             coalesce(coldfront._describe_predecessor(coldfront._predecessor_seen_at(p_reads_marks => false)),
                      'the server from which this one was promoted or upgraded may still be running')

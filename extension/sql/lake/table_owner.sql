@@ -15,6 +15,11 @@ CREATE OR REPLACE FUNCTION coldfront._database_id(p_name name) RETURNS text
      WHERE d.datname = p_name;
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._database_oid() RETURNS oid
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT oid FROM pg_database WHERE datname = current_database();
+$$;
+
 -- Returns the UUID of the table that the catalog has under this name. See coldfront.tiered_views.table_uuid.
 CREATE OR REPLACE FUNCTION coldfront._lake_uuid(p_ref text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$

@@ -70,6 +70,9 @@ BEGIN
     END IF;
     IF NOT coldfront._is_own_bucket(v_bucket) THEN
         v_other := CASE WHEN coldfront._has_moved() THEN coldfront._why_maybe_copy()
+                        WHEN (SELECT named_in <> coldfront._database_oid() FROM coldfront.offload_bucket
+                               WHERE url = v_bucket)
+                            THEN 'offload() has been called only in the template of this database'
                         ELSE 'that path belongs to another server' END;
     ELSIF NOT coldfront._owns_location(v, p_mark) THEN
         v_other := 'another server publishes it there';

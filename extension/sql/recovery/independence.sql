@@ -85,12 +85,28 @@ BEGIN
 END
 $$;
 
+-- Searches without the index are exact, so a failure must not keep a table from becoming independent.
+CREATE OR REPLACE FUNCTION coldfront._train_copied_index(p_entry coldfront.tiered_views, p_column text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_sample integer := (SELECT greatest(nlist, 20000) FROM coldfront.vector_config
+                          WHERE (schema_name, table_name, column_name)
+                                = (p_entry.schema_name, p_entry.table_name, p_column));
+BEGIN
+    CALL coldfront.vector_train(p_entry.schema_name, p_entry.table_name, p_column, p_sample => v_sample);
+EXCEPTION WHEN OTHERS THEN
+    RAISE WARNING 'coldfront: could not train the vector index on column "%" of %: %',
+        p_column, coldfront._view_of(p_entry), SQLERRM
+        USING HINT = format('Searches are exact until you run CALL coldfront.vector_train(%L, %L, %L).',
+                            p_entry.schema_name, p_entry.table_name, p_column);
+END
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._make_independent(p_entry coldfront.tiered_views) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_view   regclass := coldfront._view_of(p_entry);
     v_new    text;
-    v_column text;
     v_hint   text;
 BEGIN
     IF coldfront._bakery_armed() THEN
@@ -115,14 +131,10 @@ BEGIN
                  THEN 'If this database may only read its original''s warehouse, set coldfront.warehouse to another '
                       'one and repeat the call.' END);
     END;
-    PERFORM coldfront._release_floor(), coldfront._return_owner_mark(p_entry.iceberg_table);
-    PERFORM coldfront._switch_lake_table(p_entry, v_new);
+    PERFORM coldfront._return_owner_mark(p_entry.iceberg_table), coldfront._switch_lake_table(p_entry, v_new);
+    PERFORM coldfront._train_copied_index(p_entry, c) FROM unnest(p_entry.vec_columns) AS c;
+    PERFORM coldfront._release_floor();
     RAISE NOTICE 'coldfront: % now has its own Iceberg table %', v_view, v_new;
-    FOREACH v_column IN ARRAY p_entry.vec_columns LOOP
-        RAISE NOTICE 'coldfront: the vector index on column "%" of % was not copied', v_column, v_view
-            USING HINT = format('Run CALL coldfront.vector_train(%L, %L, %L).',
-                                p_entry.schema_name, p_entry.table_name, v_column);
-    END LOOP;
 END
 $$;
 
@@ -131,7 +143,25 @@ CREATE OR REPLACE FUNCTION coldfront._warn_of_copied_server() RETURNS void
 BEGIN
     RAISE WARNING 'coldfront: from now on, all databases of this server count as copies'
         USING HINT = 'Call coldfront.make_independent() in the others too. If this server is the original, '
-                     'call coldfront.take_over() for their tables instead.';
+                     'call coldfront.take_over() in them instead.';
+END
+$$;
+
+-- Keeps all databases of a promoted or upgraded server from taking the place of its predecessors. A rollback does not
+-- undo that. In a template copy, the caller speaks only of that database.
+CREATE OR REPLACE FUNCTION coldfront._end_succession() RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- This database may have seen its original running when another one has not.
+    v_is_copied boolean := EXISTS (SELECT FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table)
+                                    WHERE split_part(noted_by, '/', 2) = coldfront._database_oid()::text
+                                      AND NOT coldfront._is_this_database(noted_by));
+BEGIN
+    IF (v_is_copied OR EXISTS (SELECT FROM coldfront._open_predecessors() WHERE is_replaced))
+       AND NOT coldfront._bakery_armed() AND coldfront._original_database() IS NULL
+       AND NOT EXISTS (SELECT FROM coldfront.offload_bucket WHERE named_in <> coldfront._database_oid()) THEN
+        PERFORM coldfront._declare_copy(coldfront._server_id()), coldfront._warn_of_copied_server();
+    END IF;
 END
 $$;
 
@@ -165,7 +195,10 @@ BEGIN
     v_is_elsewhere := EXISTS (SELECT FROM coldfront.tiered_views
                                WHERE coldfront._other_warehouse(iceberg_table) IS NOT NULL);
     v_was_owner := coldfront._owns_any_table();
+    -- On a server that has moved, the new tables could not be written otherwise.
+    PERFORM coldfront._confirm_empty_database() WHERE coldfront._defers_to_original();
     -- The caller has decided that a failover or pg_upgrade was only a rehearsal.
+    PERFORM coldfront._end_succession() WHERE p_table IS NULL;
     PERFORM coldfront._disinherit()
       WHERE p_table IS NULL AND (coldfront._lake_is_shared() OR v_is_elsewhere) AND NOT coldfront._bakery_armed();
     PERFORM coldfront._renounce_buckets() WHERE p_table IS NULL AND EXISTS (SELECT FROM coldfront.offload_bucket);

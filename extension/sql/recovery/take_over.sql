@@ -317,8 +317,7 @@ CREATE OR REPLACE FUNCTION coldfront.take_over() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     -- After a failover, the call is made in each database, and must not turn a template copy into the original.
-    v_original name := (SELECT min(coldfront._neighbor_of(noted_by)::text)
-                          FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table));
+    v_original name := coldfront._original_database();
 BEGIN
     -- A server that has moved could not yet write the tokens to a REST catalog.
     PERFORM coldfront._reject_on_standby(), coldfront._record_place();

@@ -15,6 +15,8 @@ use crate::{
 const STANDBY_FILE: &str = "coldfront.standby";
 /// Holds an addition to the stamp, once the server has found that it is a clone.
 const CLONE_FILE: &str = "coldfront.clone";
+/// Holds the identity of a promoted or upgraded server that has been declared a copy.
+const COPY_FILE: &str = "coldfront.copy";
 
 /// The postmaster chooses this, and all its processes inherit it.
 static RUN: OnceLock<u64> = OnceLock::new();
@@ -57,15 +59,35 @@ fn _run_id() -> String {
 /// Gives the data directory of a block-level clone a stamp of its own, which makes it a copy like any other.
 #[pg_extern]
 fn _renew_directory_stamp() {
+    replace_file(CLONE_FILE, &format!("-{}-{}\n", _run_id(), xact::now()));
+}
+
+#[pg_extern]
+fn _declare_copy(server: &str) {
+    replace_file(COPY_FILE, server);
+}
+
+#[pg_extern]
+fn _declared_copy() -> Option<String> {
+    let failed =
+        |error| Error::value(sqlstate::IO_ERROR, format!("coldfront: could not read file \"{COPY_FILE}\": {error}"));
+    match fs::read_to_string(COPY_FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        read => Some(read.map_err(failed).or_raise()),
+    }
+}
+
+/// Writes a file of the data directory atomically and durably.
+fn replace_file(name: &str, content: &str) {
     // Base backups skip names with this prefix.
-    let temporary = format!("pgsql_tmp.clone.{}", std::process::id());
+    let temporary = format!("pgsql_tmp.identity.{}", std::process::id());
     let write = || {
-        fs::write(&temporary, format!("-{}-{}\n", _run_id(), xact::now()))?;
+        fs::write(&temporary, content)?;
         fs::File::open(&temporary)?.sync_all()?;
-        fs::rename(&temporary, CLONE_FILE)?;
+        fs::rename(&temporary, name)?;
         fs::File::open(".")?.sync_all()
     };
-    let failed = |error| format!("coldfront: could not write file \"{CLONE_FILE}\": {error}");
+    let failed = |error| format!("coldfront: could not write file \"{name}\": {error}");
     write().map_err(|error: io::Error| Error::value(sqlstate::IO_ERROR, failed(error))).or_raise();
 }
 
@@ -142,13 +164,14 @@ pub fn load() -> Result<()> {
     Ok(())
 }
 
-/// Loads the identity again if the server has turned out to be a clone since. Returns the stamp of the data directory.
-pub fn refresh() -> Result<Option<String>> {
+/// Loads the identity again if the server has turned out to be a clone since. Returns a text that changes whenever the
+/// server becomes a copy.
+pub fn refresh() -> Result<String> {
     let stamp = _directory_stamp(".");
     if STAMP.with_borrow(|known| *known != stamp) {
         SERVER.set(None);
     }
-    load().map(|()| stamp)
+    load().map(|()| [stamp, _declared_copy()].map(Option::unwrap_or_default).concat())
 }
 
 /// Returns this database's identity in the commit protocol. Connecting to the engine loads it.

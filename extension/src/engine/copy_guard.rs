@@ -24,8 +24,8 @@ const NOTED_BY: i16 = 3;
 #[derive(PartialEq)]
 struct Owner {
     id: Option<String>,
-    /// The stamp that the data directory had when the ID was read.
-    stamp: Option<String>,
+    /// The result of [`server_identity::refresh`] when the ID was read.
+    stamp: String,
 }
 
 thread_local! {
