@@ -232,6 +232,19 @@ def test_an_erasure_empties_the_cache_on_disk(site):
     assert "cache" not in traces.on_server(site.pg)
 
 
+@pytest.mark.slow
+def test_a_purge_empties_the_caches_on_disk(site):
+    traces = site.cached_traces()
+    standby = recovery.base_backup(site, "-R")
+    standby.variables = site.clock.variables
+    with started(standby):
+        site.run("SELECT max(v || n) FROM facts", server=standby)
+        wait_until("the standby's cache to have the row", lambda: "cache" in traces.on_server(standby))
+        site.run("DROP TABLE facts", "SELECT coldfront.purge_dropped_table('public', 'facts')")
+        assert "cache" not in traces.on_server(site.pg)
+        wait_until("the standby to empty its cache", lambda: "cache" not in traces.on_server(standby), 60, standby.log)
+
+
 def test_a_publication_is_reported_while_it_shows_the_row(site, store):
     site.offload(DAILY)
     with store.failing(lambda request: store_error(403, "AccessDenied") if "tables" in request.target else None):

@@ -293,6 +293,7 @@ BEGIN
     v_ref := coldfront._locate_kept_table(v_kept);
     PERFORM coldfront._refuse_protected(v_ref, v_kept.schema_name, v_kept.table_name) WHERE v_ref IS NOT NULL;
     PERFORM coldfront._purge_kept_table(v_kept, v_ref);
+    PERFORM coldfront._erase_cached_table(v_kept.table_uuid);
 END
 $$;
 COMMENT ON FUNCTION coldfront.purge_dropped_table IS
