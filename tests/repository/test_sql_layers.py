@@ -32,7 +32,8 @@ delta/set_aside.sql: _rows_below_cutoff
 delta/write_paths.sql: _drain_hot_tier _drains_hot_tier
 
 # A drop saves the definition for undrop_table() while the table still exists, and knows whether the lake loses it.
-lake/dropped_tables.sql: _drops_lake_table
+# A purge is an erasure.
+lake/dropped_tables.sql: _drops_lake_table _erase_cached_table
 table/iceberg_tables.sql: _keep_relation
 tiering/partitions/conversion.sql: _keep_relation
 tiering/rows/drop_row_tiers.sql: _keep_relation
@@ -63,7 +64,7 @@ offload/policy.sql: _row_lifecycle
 rollups/refresh.sql: _is_stray_lifecycle _retention_start
 
 # The lake finds out that it is a copy or has moved, also from the marks in a bucket. The remedies are in higher layers.
-lake/local_copies.sql: _forget_lake_table make_independent
+lake/local_copies.sql: _forget_lake_table _other_warehouse make_independent
 lake/run_marks.sql: _ask_bucket _marks_bucket
 lake/warehouse_log.sql: _needs_relocation
 offload/inheritance.sql: _warn_of_copied_server

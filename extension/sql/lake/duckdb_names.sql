@@ -23,7 +23,8 @@ BEGIN
         EXECUTE format('CREATE OR REPLACE FUNCTION %s(%s text) RETURNS %s LANGUAGE c STRICT AS %L, %L', v.name,
                        CASE v.model WHEN 'iceberg_scan' THEN 'table_name' ELSE 'query' END, v.result,
                        'MODULE_PATHNAME', v.model || '_wrapper');
-        EXECUTE format('COMMENT ON FUNCTION %1$s(text) IS %2$L; GRANT EXECUTE ON FUNCTION %1$s(text) TO coldfront_admin',
+        EXECUTE format('COMMENT ON FUNCTION %1$s(text) IS %2$L; '
+                       'GRANT EXECUTE ON FUNCTION %1$s(text) TO coldfront_admin',
                        v.name, format('See coldfront.%s()', v.model));
         CONTINUE WHEN NOT v_is_new;
         EXECUTE format('REVOKE EXECUTE ON FUNCTION %s(text) FROM PUBLIC', v.name);
