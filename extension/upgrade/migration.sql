@@ -119,6 +119,7 @@ DO $$
 DECLARE
     v_comment text := (SELECT pg_catalog.obj_description(oid, 'pg_extension') FROM pg_catalog.pg_extension
                         WHERE extname = 'coldfront');
+    v_gone    text := '^coldfront[.](real_tables|delta_statement_rows)=';
     v         record;
 BEGIN
     IF NOT coldfront._updates_from_before('0.7.0') THEN
@@ -150,6 +151,17 @@ BEGIN
     -- The marks of runs decide which server publishes.
     ALTER TABLE IF EXISTS coldfront.published_table
         DROP COLUMN IF EXISTS mark_since, DROP COLUMN IF EXISTS watched_by, DROP COLUMN IF EXISTS published_by;
+    ALTER TABLE IF EXISTS coldfront.newer_metadata DROP COLUMN written_at, DROP COLUMN dismissed_at;
+
+    -- The prefix is reserved, so a stored value of a setting that is gone would fail pg_upgrade, a restore, and each
+    -- call of its function. For the same reason, RESET cannot remove it.
+    UPDATE pg_catalog.pg_db_role_setting
+       SET setconfig = ARRAY(SELECT s FROM pg_catalog.unnest(setconfig) AS s WHERE s !~* v_gone)
+     WHERE EXISTS (SELECT FROM pg_catalog.unnest(setconfig) AS s WHERE s ~* v_gone);
+    DELETE FROM pg_catalog.pg_db_role_setting WHERE setconfig = '{}';
+    UPDATE pg_catalog.pg_proc
+       SET proconfig = (SELECT pg_catalog.array_agg(s) FROM pg_catalog.unnest(proconfig) AS s WHERE s !~* v_gone)
+     WHERE EXISTS (SELECT FROM pg_catalog.unnest(proconfig) AS s WHERE s ~* v_gone);
 
     -- Functions that return jsonb give up pg_duckdb's names. Views keep calling them; see sql/lake/duckdb_names.sql.
     FOR v IN SELECT p.oid::regprocedure AS function, p.proname, f.own_name

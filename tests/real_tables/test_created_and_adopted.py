@@ -113,6 +113,19 @@ def test_an_adopted_table_stays_in_the_lake(bare, db):
     fails(db, "ALTER TABLE t SET ACCESS METHOD heap", "0A000")
 
 
+@pytest.mark.parametrize("origin", ["created", "adopted"])
+def test_a_cascade_drops_a_created_table_but_no_adopted_one(db, origin):
+    make(db, origin)
+    schema = schema_of(db)
+    if origin == "adopted":
+        fails(db, f"DROP SCHEMA {schema} CASCADE", "0A000")
+    else:
+        db.execute(f"DROP SCHEMA {schema} CASCADE")
+        db.execute(f"CREATE SCHEMA {schema}")
+        db.execute("SELECT coldfront.undrop_table(current_schema, 't')")
+    assert rows(db) == ROWS
+
+
 def test_statements_for_a_view_do_not_accept_a_table(db):
     make(db, "created")
     for statement in "ALTER VIEW t ALTER v SET DEFAULT 'new'", "ALTER VIEW t RENAME TO u", "COMMENT ON VIEW t IS 'rows'", "DROP VIEW t":

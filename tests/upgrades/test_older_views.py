@@ -143,6 +143,18 @@ def test_a_stored_view_with_a_rule_stays_in_front_of_its_table():
         assert differences(db, "kept.direct") == []
 
 
+def test_the_update_removes_the_stored_values_of_former_settings():
+    with stored.embedded("0.6.0") as server, server.connect() as db:
+        db.execute("""
+            CREATE ROLE former; ALTER ROLE former SET work_mem = '5MB';
+            CREATE FUNCTION public.former() RETURNS int SET work_mem = '5MB' RETURN 1;
+            UPDATE pg_db_role_setting SET setconfig = setconfig || '{coldfront.real_tables=off}' WHERE setrole = 'former'::regrole;
+            UPDATE pg_proc SET proconfig = '{coldfront.delta_statement_rows=10}' WHERE proname = 'former';
+            ALTER EXTENSION coldfront UPDATE""")
+        found = "SELECT setconfig, public.former() FROM pg_db_role_setting WHERE setrole = 'former'::regrole"
+        assert db.execute(found).fetchone() == (["work_mem=5MB"], 1)
+
+
 def test_a_view_of_0_2_0_with_a_rule_keeps_its_undrained_changes():
     with stored.embedded("0.2.0") as server, server.connect() as db:
         db.execute("CREATE RULE keep AS ON DELETE TO kept.undrained DO INSTEAD NOTHING; ALTER EXTENSION coldfront UPDATE")

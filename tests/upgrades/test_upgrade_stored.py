@@ -417,6 +417,8 @@ def test_a_plain_dump_is_restored(release, tmp_path):
         for relation in relations:
             db.execute("SELECT coldfront.drain(%s) WHERE coldfront._write_path(%s) = 'wal'", [relation, relation])
             assert db.execute(f'SELECT count(*) > 0 FROM coldfront_cold."{relation}"').fetchone() == (True,), relation
+        for relation in RELATIONS[release]:
+            change(db, relation, "DELETE FROM {} WHERE id = 100")
         assert_equal_to_heap(db, relations)
 
 

@@ -127,7 +127,7 @@ CREATE OR REPLACE FUNCTION coldfront._ref_of(p_foreign regclass) RETURNS text
       FROM pg_foreign_table, pg_options_to_table(ftoptions) WHERE ftrelid = p_foreign;
 $$;
 
--- Returns the view of a registered relation. Unlike to_regclass(), this needs no privilege on its schema.
+-- Returns the table or view that an entry registers. Unlike to_regclass(), this needs no privilege on its schema.
 CREATE OR REPLACE FUNCTION coldfront._view_of(p_entry coldfront.tiered_views) RETURNS regclass
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT c.oid

@@ -33,7 +33,7 @@ CREATE OR REPLACE FUNCTION coldfront._unused_column(p_table regclass, p_name tex
 $$;
 
 -- Moves the changes with these numbers, and the rows at p_others, to the temporary table that it returns. That table
--- has the layout of a view's delta.
+-- has the columns of a delta, followed by those of the table.
 CREATE OR REPLACE FUNCTION coldfront._take_undrained(p_table regclass, p_numbers bigint[], p_others tid[])
     RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$

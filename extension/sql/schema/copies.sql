@@ -35,10 +35,7 @@ GRANT SELECT, INSERT, UPDATE ON coldfront.predecessor TO coldfront_admin;
 CREATE TABLE IF NOT EXISTS coldfront.newer_metadata (
     iceberg_table text PRIMARY KEY
         REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
-    path          text,
-    -- Only releases before 0.6.0 used these times.
-    written_at    timestamptz,
-    dismissed_at  timestamptz
+    path          text
 );
 COMMENT ON TABLE coldfront.newer_metadata IS
     'The newest commit to each table that this database cannot account for, as last found by the compactor';

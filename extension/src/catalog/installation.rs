@@ -17,7 +17,7 @@ pub const NEEDED_VERSION: &str = env!("CARGO_PKG_VERSION");
 #[derive(Clone)]
 enum State {
     Absent,
-    /// This transaction is running one of the extension's scripts, which may be that of an older release.
+    /// This transaction is installing or updating the extension.
     Changing,
     Outdated(String),
     Current,

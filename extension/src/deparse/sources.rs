@@ -54,8 +54,7 @@ impl<'a> Statement<'a> {
         let own_alias = self.alias('r');
         let alias = own_alias.clone();
         let (sql, source) = match entry.rtekind() {
-            // Decoupled tables are read through their views, so a bare foreign table is the cold tier of a tiered
-            // table.
+            // An Iceberg table has become a subquery by now, so a bare foreign table is the cold tier of a tiered table.
             pg_sys::RTEKind::RTE_RELATION if entry.relkind() == b'f' => {
                 if !self.options.may_read_tiers {
                     return not_shippable("a tiered relation");

@@ -26,7 +26,7 @@ use crate::{
 /// How a range table entry is represented in the engine's SQL.
 #[derive(Clone)]
 pub enum Source {
-    /// An Iceberg table. `attributes` maps the columns of its view to those of the foreign table.
+    /// An Iceberg table. `attributes` maps its columns to those of the foreign table.
     Table { alias: String, relation: pg_sys::Oid, attributes: Vec<i16> },
     /// A heap table, with its index in [`Statement::heaps`].
     Heap { alias: String, number: usize },

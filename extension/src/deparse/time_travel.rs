@@ -1,6 +1,6 @@
 //! Turns calls of `coldfront.as_of()` and `coldfront.at_snapshot()` in FROM into scans of the table.
 //!
-//! A call becomes the range table entry that the rewriter produces for the table's view, so privileges, locks and
+//! A call becomes the range table entry that a view of the foreign table would have, so privileges, locks and
 //! pushdown work as for the table itself. The time or snapshot, called the point, is stored as the TABLESAMPLE argument
 //! of the foreign table. The planner processes that like any expression, but leaves its use to the wrapper. The parser
 //! rejects TABLESAMPLE on foreign tables, so it cannot mean anything else.
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Returns the registry entry of a table's view.
+/// Returns the registry entry of a table.
 pub fn registered(view: pg_sys::Oid) -> Result<Table> {
     Table::find_as(view, b"vpr").ok_or_else(|| {
         let name =

@@ -35,7 +35,7 @@ struct Held {
     owner: Oid,
     subtransaction: u32,
     /// The schema, if this transaction had written the relation's row. Nobody else can rename the relation then, and its name
-    /// may be a borrowed one, as that of a base table is while its view is altered.
+    /// may be a borrowed one, as that of a hot table is while it trades names with its table.
     own_in: Option<Oid>,
 }
 

@@ -22,8 +22,7 @@ use crate::{
 struct Queued {
     table: String,
     request: Upkeep,
-    /// Why the table cannot be restored. The function of release 0.3.0 omits this.
-    #[serde(default)]
+    /// Why the table cannot be restored.
     obstacle: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! OWNER TO on a view or a tiered table, whose other parts must follow.
+//! OWNER TO on a read-only or a tiered table, whose other parts must follow.
 
 use pgrx::pg_sys;
 

@@ -94,7 +94,7 @@ impl Column {
             let message = format!("cannot alter the domain because {what} uses it in an array or a composite type");
             Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message).raise();
         }
-        // The view is locked first, as writers do, and keeps the cutoff in place.
+        // The table is locked first, as writers do, and keeps the cutoff in place.
         locks::relation_in(self.entry.view(), pg_sys::AccessShareLock);
         locks::relation_in(self.entry.cold(), pg_sys::ShareLock);
         stale_snapshot::refuse_stale_snapshot(self.entry.cold()).or_raise();
