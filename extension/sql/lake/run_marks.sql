@@ -139,6 +139,7 @@ CREATE OR REPLACE FUNCTION coldfront._write_marks(p_owner text, p_marks jsonb, p
                        'extension', (SELECT oid FROM pg_extension WHERE extname = 'coldfront'),
                        'beat', greatest((coldfront._this_run()).beat,
                                         (p_marks -> coldfront._run_id() ->> 'beat')::bigint),
+                       'moved', nullif(coldfront._has_moved(), false),
                        'started_at', pg_postmaster_start_time(), 'written_at', clock_timestamp(), 'state', p_state))))
              ORDER BY key = coldfront._run_id() DESC, (value ->> 'written_at')::timestamptz DESC LIMIT 32) AS recent;
 $$;
@@ -191,6 +192,12 @@ BEGIN
 END
 $$;
 
+-- Whether _yield() has extended the stamp of this data directory, or of the one from which it was copied.
+CREATE OR REPLACE FUNCTION coldfront._has_yielded() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT split_part(coldfront._server_id(), '/', 3) LIKE '%-%';
+$$;
+
 -- Reads the marks. If they show that this server is the clone, it yields and the result is NULL.
 CREATE OR REPLACE FUNCTION coldfront._compare_marks(p_owner text) RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -206,7 +213,9 @@ BEGIN
            -- The data directory was copied during that run, which then went on.
            bool_or(NOT m.is_own AND (m.value ->> 'beat')::bigint > r.beat) AS is_behind,
            -- Both runs continue the same state. Either may be the original, so the other one stops removing files too.
+           -- One that has moved waits for an administrator anyway, and must not stop a server that has stayed.
            bool_or(NOT m.is_own AND r.run IS NULL AND NOT m.value ? 'state' AND NOT coldfront._rivals('{}') ? m.key
+                   AND (NOT m.value ? 'moved' OR coldfront._has_moved())
                    AND (m.value ->> 'started_at')::timestamptz < pg_postmaster_start_time()) AS is_later
       INTO v_found
       FROM (SELECT *, key = coldfront._run_id() AS is_own FROM jsonb_each(v_marks)) AS m
