@@ -117,7 +117,7 @@ def test_a_snapshot_of_a_running_server_becomes_a_copy(bare: Bare) -> None:
         with started(server) as copy:
             assert FOREIGN in maintain(server, copy, "public.t", check=False).stderr
             refusal = fails(copy, PURGE, "55000").diag
-            assert [remedy for *_, remedy in findings(copy, "tables")][0] == "SELECT coldfront.make_independent();"
+            assert CALL.findall(findings(copy, "tables")[0][2])[0] == "SELECT coldfront.make_independent()"
             copy.execute(next(call for call in CALL.findall(refusal.message_hint) if "make_independent" in call))
             # The clone has left no mark, so the original goes on.
             assert_removes_orphans(bare.pg, db)

@@ -35,7 +35,7 @@ def fill(server: Bare | Postgres, *tables: str, dbname: str = "coldfront") -> No
             db.execute(f"INSERT INTO public.{table} SELECT generate_series(1, 100)")
 
 
-def assert_removes_nothing(server: Postgres, db: psycopg.Connection, table: str) -> None:
+def assert_removes_nothing(server: Postgres, db: psycopg.Connection, table: str, was_owner: bool = False) -> None:
     directory = metadata_file(db, table).parents[1]
     before = files(directory)
     db.execute(f"DELETE FROM public.{table} WHERE id > 10")
@@ -43,7 +43,8 @@ def assert_removes_nothing(server: Postgres, db: psycopg.Connection, table: str)
     for statement in (f"DROP TABLE public.{table}", f"SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.{table}')"):
         assert FOREIGN in str(fails(db, statement, "55000"))
     take_over = f"SELECT coldfront.take_over('public', '{table}')"
-    assert next(remedy for _, problem, remedy in findings(db, "tables") if take_over in problem) == "SELECT coldfront.make_independent();"
+    remedy = next(remedy for _, problem, remedy in findings(db, "tables") if take_over in problem)
+    assert "SELECT coldfront.make_independent();" in remedy and remedy.startswith("--") == was_owner
     assert files(directory) >= before
 
 
@@ -126,7 +127,7 @@ def test_a_base_backup_removes_nothing_until_it_takes_over(bare: Bare) -> None:
         copy.execute("SELECT coldfront.take_over('public', 'drill')")
         bare.pg.start()
         with bare.connect() as db:
-            assert_removes_nothing(bare.pg, db, "drill")
+            assert_removes_nothing(bare.pg, db, "drill", was_owner=True)
         assert_owns(server, copy, "drill")
 
 
@@ -140,7 +141,7 @@ def test_a_damaged_owner_mark_stops_removals_until_it_is_written_again(bare: Bar
         assert mark.read_text().startswith('{"coldfront-checksum":')
         # This bit is in the checksum itself, so the mark still has the right name.
         flip(mark, 8 * len('{"coldfront-checksum":"'))
-        assert_removes_nothing(bare.pg, db, "marked")
+        assert_removes_nothing(bare.pg, db, "marked", was_owner=True)
         db.execute(take_over)
         maintain(bare.pg, db, "public.marked")
 
@@ -229,7 +230,7 @@ def test_a_successor_owns_the_tables_and_the_former_server_does_not(bare: Bare, 
         wait_until("the owner marks to change", lambda: db.execute(marked).fetchone()[0], tail=new.log)
         old.start()
         with bare.connect() as former:
-            assert_removes_nothing(old, former, table)
+            assert_removes_nothing(old, former, table, was_owner=True)
         db.execute("SELECT coldfront.take_over()")
         assert_owns(new, db, table)
 

@@ -158,7 +158,7 @@ def test_a_catalog_that_is_ahead_of_the_database(rest: Postgres, kept: str) -> N
         found = errors(db)
         assert len(found) == len(WRITABLE) and all("has commits that this database lacks" in problem for problem, _ in found)
         for _, remedy in found:
-            db.execute(remedy.replace("'database'", f"'{kept}'"))
+            db.execute(CALL.findall(remedy)[-1].replace("'database'", f"'{kept}'"))
         for table in WRITABLE * (kept == "lake"):
             db.execute(f"DELETE FROM {table}_was WHERE id = 3")
         assert differing(db) == [] and errors(db) == []
@@ -378,6 +378,7 @@ RUN_BY = {
     "_restore_tiers": "test_the_hints_of_dumps_and_restores",
     "_rival_advice": "test_a_month_on_both_sides",
     "_store_time_travel_grant": "test_an_update_ends_time_travel_for_every_reader",
+    "_take_over_remedy": "test_the_original_is_not_told_to_become_a_copy_after_a_rehearsal",
     "_train_copied_index": "test_a_copy_becomes_independent_although_its_index_cannot_be_trained",
     "_warn_of_copied_server": "test_a_clone_of_a_stopped_server_removes_nothing_until_it_is_told",
     "_warn_of_incomplete_dump": "test_the_hints_of_dumps_and_restores",

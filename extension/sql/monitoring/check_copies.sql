@@ -5,6 +5,15 @@ CREATE OR REPLACE FUNCTION coldfront._origin_remedy() RETURNS text
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
 RETURN E'-- In a copy: SELECT coldfront.make_independent();\n-- In the successor: SELECT coldfront.take_over();';
 
+-- The same for one table. A line break in a name must not end the comment.
+CREATE OR REPLACE FUNCTION coldfront._take_over_remedy(p_entry coldfront.tiered_views, p_keep text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT E'-- In a copy, or in a server that has been replaced: SELECT coldfront.make_independent();\n'
+           || regexp_replace(format('-- In the one that stays in use: SELECT coldfront.take_over(%L, %L%s);',
+                                    p_entry.schema_name, p_entry.table_name, ', ' || quote_literal(p_keep)),
+                             '[\r\n]', '\&-- ', 'g');
+$$;
+
 -- Reports why this database removes no files although it owns them. p_wait is NULL if the lake is unavailable.
 CREATE OR REPLACE FUNCTION coldfront._check_copies(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
@@ -49,13 +58,21 @@ BEGIN
 END
 $$;
 
--- Reports a writable relation whose Iceberg table belongs to another database.
+-- Reports a writable relation whose Iceberg table belongs to another database. Only this database's own record shows
+-- that it is the copy. A rehearsal or a clone can have put its name in the lake, or have made the original yield.
 CREATE OR REPLACE FUNCTION coldfront._report_copy(p_entry coldfront.tiered_views, p_message text)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'error',
-           format('%s, of which this one is a copy. Give this database its own tables. Only if it replaces the '
-                  'original, run SELECT coldfront.take_over(%L, %L) instead',
+           format(CASE WHEN is_copy THEN '%s, of which this one is a copy. Give this database its own tables. Only if '
+                                         'it replaces the original, run SELECT coldfront.take_over(%L, %L) instead'
+                       ELSE '%s. If that is a rehearsal or a clone of this one, stop it and run '
+                            'SELECT coldfront.take_over(%L, %L). Otherwise give this database its own tables' END,
                   p_message, p_entry.schema_name, p_entry.table_name),
-           'SELECT coldfront.make_independent();';
+           CASE WHEN is_copy THEN 'SELECT coldfront.make_independent();'
+                ELSE coldfront._take_over_remedy(p_entry, NULL) END
+      FROM (SELECT NOT coldfront._has_yielded() AND EXISTS (
+                       SELECT FROM coldfront.lake_token
+                        WHERE iceberg_table = p_entry.iceberg_table AND NOT coldfront._is_this_database(noted_by)))
+           AS known (is_copy);
 $$;
