@@ -131,7 +131,9 @@ def test_a_month_on_both_sides(request: pytest.FixtureRequest, catalog: str, kin
     with copied(original, kind) as (server, copy), original.connect() as db:
         try_to_harm(server, copy)
         assert_equal_twins(db)
-        assert findings(copy, "tables")[0][2] == INDEPENDENCE
+        # A server that has yielded may be the original after all, and must choose.
+        remedy = findings(copy, "tables")[0][2]
+        assert INDEPENDENCE in remedy and remedy.startswith("--") == (kind == "clone")
         before = files(original.dir / "lake/public")
         copy.execute(f"SET ROLE keeper; {INDEPENDENCE} RESET ROLE")
         assert files(original.dir / "lake/public") >= before
@@ -199,7 +201,8 @@ def test_a_copy_changes_no_table_of_a_rest_catalog(rest: Postgres, kind: str) ->
         assert head(db) == before
 
         create(copy, "public", f"own_{kind}", "id int")
-        copy.execute(raw(f"INSERT INTO ice.public.own_{kind} SELECT id FROM ice.public.lake"))
+        (own,) = copy.execute("SELECT iceberg_table FROM coldfront.tiered_views WHERE table_name = %s", [f"own_{kind}"]).fetchone()
+        copy.execute(raw(f"INSERT INTO {own} SELECT id FROM ice.public.lake"))
         copy.execute(f"DELETE FROM own_{kind}; SELECT coldfront.release_iceberg_table('public', 'own_{kind}')")
         db.execute(raw(f"CREATE TABLE ice.public.{later} AS SELECT 1 AS id"))
         hint = fails(copy, raw(f"DELETE FROM ice.public.{later}"), "55000").diag.message_hint

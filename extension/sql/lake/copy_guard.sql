@@ -20,6 +20,35 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._shares_writable_table() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH others AS MATERIALIZED (SELECT o FROM coldfront._recorded_owners() AS o
+                                  WHERE NOT coldfront._is_this_database(o))
+    SELECT EXISTS (SELECT FROM coldfront.lake_token JOIN coldfront.tiered_views AS v USING (iceberg_table)
+                    WHERE CASE WHEN noted_by IN (TABLE others) THEN coldfront._kind(v) <> 'read_only' END);
+$$;
+
+-- Returns what a copy appends to the names of its new tables, because its original will want the plain ones. A database
+-- that has created or taken over a table with a plain name counts as the original, even if it has given others away.
+CREATE OR REPLACE FUNCTION coldfront._lake_name_suffix() RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_suffix text := '_' || left(md5(coldfront._owner_id()), 8);
+BEGIN
+    IF coldfront._lake_is_embedded() THEN
+        RETURN '';
+    ELSIF coldfront._defers_to_predecessor() OR coldfront._defers_to_original() THEN
+        RETURN v_suffix;
+    ELSIF EXISTS (SELECT FROM coldfront.lake_token
+                   WHERE tokens <> '{}' AND (parse_ident(iceberg_table))[3] !~ '_[0-9a-f]{8}(_\d+)?$'
+                     AND coldfront._is_this_database(noted_by)) THEN
+        RETURN '';
+    END IF;
+    RETURN CASE WHEN EXISTS (SELECT FROM coldfront.original_table) OR coldfront._shares_writable_table()
+                THEN v_suffix ELSE '' END;
+END
+$$;
+
 -- Raises an error unless this database may change a table. p_owner is its lake_token.noted_by, if it has a row there.
 CREATE OR REPLACE FUNCTION coldfront._require_writer(p_ref text, p_owner text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -51,11 +80,8 @@ BEGIN
                                 'If it replaces the original, run SELECT coldfront.take_over(%1$L, %2$L).',
                                 v_entry.schema_name, v_entry.table_name);
     -- The original may have created any table without a relation since it was copied.
-    ELSIF NOT FOUND AND (EXISTS (SELECT FROM coldfront.original_table WHERE iceberg_table = p_ref)
-                         OR EXISTS (SELECT FROM coldfront.lake_token
-                                      JOIN coldfront.tiered_views AS v USING (iceberg_table)
-                                     WHERE coldfront._kind(v) <> 'read_only'
-                                       AND NOT coldfront._is_this_database(noted_by))) THEN
+    ELSIF NOT FOUND AND (p_owner IS NOT NULL OR coldfront._shares_writable_table()
+                         OR EXISTS (SELECT FROM coldfront.original_table WHERE iceberg_table = p_ref)) THEN
         RAISE EXCEPTION 'coldfront: cannot change Iceberg table %, because it may belong to another database', p_ref
             USING ERRCODE = '55000',
                   DETAIL = 'This database is a copy or was restored from a backup, and has not adopted the table.',

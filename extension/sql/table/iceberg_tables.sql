@@ -79,7 +79,8 @@ CREATE OR REPLACE FUNCTION coldfront._drops_lake_table(p_ref text) RETURNS boole
 CREATE OR REPLACE FUNCTION coldfront._new_lake_name(p_schema text, p_table text, p_number bigint) RETURNS text
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_name text := coldfront._lake_name(p_table);
+    v_stem text := coldfront._lake_name(p_table) || coldfront._lake_name_suffix();
+    v_name text := v_stem;
     v_ref  text;
 BEGIN
     LOOP
@@ -88,7 +89,7 @@ BEGIN
         EXIT WHEN CASE WHEN NOT coldfront._vacate_lake_name(v_ref) THEN false
                        WHEN current_setting('check_function_bodies')::boolean THEN true
                        ELSE NOT coldfront._is_name_taken(v_ref) END;
-        v_name := coldfront._lake_name(p_table) || '_' || p_number;
+        v_name := v_stem || '_' || p_number;
         p_number := p_number + 1;
     END LOOP;
     RETURN v_name;
