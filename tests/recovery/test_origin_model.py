@@ -55,6 +55,8 @@ class Line:
     # Whether the original must write and publish, and whether it must remove files, without a call.
     must_serve: bool = True
     must_remove: bool = True
+    # Whether a clone has left marks, to which the original yields if it moves too.
+    has_clone: bool = False
 
 
 @dataclass(eq=False)
@@ -154,7 +156,9 @@ class World:
                 marks.append(self.marks.get(name, 0))
         server.blind_since = None if server.has_later_mark else server.blind_since
         for clone in self.servers:
-            if clone.source is server and clone.blind_since and (clone.born_at is None or clone.blind_since == server.facts["run"]):
+            # A twin in the place that its original has left looks like an original beside its clone.
+            yields_at_start = clone.born_at is None and (clone.has_moved or not server.has_moved)
+            if clone.source is server and clone.blind_since and (yields_at_start or clone.blind_since == server.facts["run"]):
                 clone.has_later_mark = True
                 clone.blind_since = clone.born_at and clone.blind_since
 
@@ -210,8 +214,10 @@ class World:
         for server in self.running():
             if server is not server.line.original:
                 leaves_marks = self.lake != "bucket" or not server.has_moved
+                is_rival = bool(leaves_marks and server.blind_since)
                 server.line.must_remove = False
-                server.line.must_serve &= not (leaves_marks and server.blind_since or self.limit(server, self.action))
+                server.line.has_clone |= is_rival
+                server.line.must_serve &= not (is_rival and (not server.has_moved or server.line.original.has_moved) or self.limit(server, self.action))
 
     def running(self) -> list[Server]:
         return [server for server in self.servers if server.is_running]
@@ -249,7 +255,7 @@ class World:
         server.may_remove, server.has_moved = False, True
         if server is server.line.original:
             server.line.must_remove = False
-            server.line.must_serve &= self.lake == "warehouse"
+            server.line.must_serve &= self.lake == "warehouse" and not server.line.has_clone
         self.start(server)
 
     def copy(self, source: Server, kind: str) -> Server:
@@ -376,6 +382,14 @@ class World:
         self.namesakes.setdefault(self.identity(server), set()).update([server.line, *others])
         server.may_remove, server.was_replaced, server.has_moved, server.readings, server.blind_since = True, False, False, {}, None
 
+    def slip(self, server: Server) -> None:
+        """The operator of a rehearsal takes one table over, and then declares the server a copy."""
+        self.note(server, "takes its table over by mistake")
+        table, server.line.must_serve = server.table, False
+        self.run(server, "SELECT coldfront.take_over('public', 't')")
+        self.call(server, "SELECT coldfront.make_independent()")
+        self.require(server.table != table, server, "keeps the table of its original")
+
     def tidy_up(self) -> None:
         """The operators follow the remedies on all running servers, after which each original must do everything."""
         if not self.first.original.is_running:
@@ -420,6 +434,8 @@ class World:
                 case "remedy" if server.is_running:
                     self.follow_remedy(server)
                     self.jobs(server)
+                case "slip" if server.is_running and server.readings and server.source is server.line.original and not server.has_moved:
+                    self.slip(server)
                 case "tidy":
                     self.tidy_up()
                 case "jobs" if server.is_running:
@@ -450,6 +466,7 @@ NEEDS = {
         ("_is_this_database", "= ANY (i.server || i.predecessors)", "IS NOT NULL"),
         ("_take_files", "coldfront._mark_owner(p_ref)", "NULL::void"),
     ],
+    "warehouse promotion copy slip": [("_record_owner", "coldfront._claimant(p_former)", "coldfront._owner_id()")],
     "warehouse twin copy jobs": [("_require_no_rival", "coldfront._unaccounted_commit(p_ref)", "NULL")],
     "rest backup failover remedy start": [("_has_other_owner", "p_token IS NOT NULL", "false")],
     "rest recovery copy stop wait": [("_inferred_identity", "coldfront._was_standby()", "true")],
@@ -471,6 +488,7 @@ NEEDS = {
     ],
     "rest promotion failover": [("_end_succession", "coldfront._original_database() IS NULL", "true")],
     "rest clone copy stop wait": [("_defers_to_original", "coldfront._has_moved()", "coldfront._has_moved() AND coldfront._is_new_run()")],
+    "rest clone copy stop start start wait": [("_compare_marks", "NOT m.value ? 'moved'", "true")],
     "rest twin copy start start wait": [
         ("_compare_marks", "ELSIF v_found.is_behind", "ELSIF false"),
         ("_compare_marks", "ELSIF v_found.is_later", "ELSIF false"),

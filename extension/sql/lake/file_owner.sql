@@ -111,12 +111,24 @@ EXCEPTION WHEN io_error OR insufficient_privilege THEN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._take_files(p_ref text) RETURNS void
+-- p_former is the owner that this database had recorded, if any.
+CREATE OR REPLACE FUNCTION coldfront._record_owner(p_ref text, p_former text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.lake_token (iceberg_table, tokens)
-    VALUES (p_ref, '{}')
-        ON CONFLICT (iceberg_table) DO UPDATE SET noted_by = DEFAULT;
-    SELECT coldfront._mark_owner(p_ref);
+    INSERT INTO coldfront.lake_token VALUES (p_ref, '{}', coldfront._claimant(p_former))
+        ON CONFLICT (iceberg_table) DO UPDATE SET noted_by = excluded.noted_by;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._take_files(p_ref text, p_former text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._record_owner(p_ref, p_former), coldfront._mark_owner(p_ref);
+$$;
+
+-- Takes a dropped table back. A successor that has yet to mark its inherited tables marks this one with them.
+CREATE OR REPLACE FUNCTION coldfront._take_files_back(p_ref text, p_dropped_by text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._record_owner(p_ref, p_dropped_by);
+    SELECT coldfront._mark_owner(p_ref)
+     WHERE NOT coldfront._is_inherited(p_ref) OR coldfront._has_confirmed_succession();
 $$;
 
 -- After a failover or pg_upgrade, this keeps the former server from removing files if it is started again.

@@ -40,13 +40,27 @@ CREATE OR REPLACE FUNCTION coldfront._watched_predecessors() RETURNS SETOF text
     SELECT owner FROM coldfront._open_predecessors() WHERE coldfront._watches_marks() AND is_replaced;
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._is_predecessor(p_owner text) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p_owner <> coldfront._owner_id() AND EXISTS (SELECT FROM coldfront._predecessors())
+       AND coldfront._is_this_database(p_owner);
+$$;
+
 -- Whether this database owns a table in a shared lake only because it follows another server.
 CREATE OR REPLACE FUNCTION coldfront._is_inherited(p_ref text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._lake_is_shared() AND EXISTS (SELECT FROM coldfront._predecessors())
+    SELECT coldfront._lake_is_shared()
        AND EXISTS (SELECT FROM coldfront.lake_token
-                    WHERE iceberg_table = p_ref AND noted_by <> coldfront._owner_id()
-                      AND coldfront._is_this_database(noted_by));
+                    WHERE iceberg_table = p_ref AND coldfront._is_predecessor(noted_by));
+$$;
+
+-- Returns the owner to record for a table that this database gets in another way than by creating it. p_former is the
+-- recorded one, if any. A successor in doubt holds it in its predecessor's name, so that make_independent() copies it.
+CREATE OR REPLACE FUNCTION coldfront._claimant(p_former text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce((SELECT CASE WHEN coldfront._is_this_database(p_former) THEN p_former ELSE owner END
+                       FROM coldfront._open_predecessors() WHERE coldfront._lake_is_shared() LIMIT 1),
+                    coldfront._owner_id());
 $$;
 
 -- pg_upgrade changes the OID of the extension, so the marks of all extensions count.
@@ -142,6 +156,22 @@ BEGIN
 END
 $$;
 
+-- Precedes the undoing of commits in a REST catalog. A running predecessor could not continue, and would lose them.
+CREATE OR REPLACE FUNCTION coldfront._require_stopped_predecessor(p_name text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_seen timestamptz := coldfront._predecessor_seen_at(p_reads_marks => true);
+BEGIN
+    IF v_seen + coldfront._mark_interval() > clock_timestamp() THEN
+        RAISE EXCEPTION 'coldfront: cannot undo commits to %, because %',
+            p_name, coldfront._describe_predecessor(v_seen)
+            USING ERRCODE = '55000',
+                  HINT = 'If this server is a copy, run SELECT coldfront.make_independent(). Otherwise stop the other '
+                         'one, and try again after coldfront.mark_interval.';
+    END IF;
+END
+$$;
+
 -- Makes this database a copy like any other. A table that it has dropped may have been an inherited one, so those are
 -- left to the predecessor too.
 CREATE OR REPLACE FUNCTION coldfront._disinherit() RETURNS void
@@ -158,16 +188,28 @@ BEGIN
 END
 $$;
 
--- Gives a table back to its recorded owner if this server has put its own name in the owner mark as a successor.
-CREATE OR REPLACE FUNCTION coldfront._return_owner_mark(p_ref text) RETURNS void
+-- Gives a table back to p_owner if this server has put its own name in the owner mark as a successor.
+CREATE OR REPLACE FUNCTION coldfront._return_owner_mark(p_ref text, p_owner text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._write_owner_mark(u, noted_by)
-       FROM coldfront.lake_token, coldfront._marked_uuid(p_ref) AS u
-      WHERE iceberg_table = p_ref AND noted_by <> coldfront._owner_id()
-        AND coldfront._marked_owner(u) = coldfront._owner_id();
-EXCEPTION WHEN io_error OR insufficient_privilege THEN
+    PERFORM coldfront._write_owner_mark(u, p_owner)
+       FROM coldfront._marked_uuid(p_ref) AS u
+      WHERE p_owner <> coldfront._owner_id() AND coldfront._marked_owner(u) = coldfront._owner_id();
+EXCEPTION WHEN io_error OR insufficient_privilege OR data_corrupted OR feature_not_supported THEN
     RAISE WARNING 'coldfront: could not record the owner of % in the warehouse: %', p_ref, SQLERRM
         USING HINT = 'If coldfront.check() calls the original a copy, run SELECT coldfront.take_over() there.';
 END
+$$;
+
+-- Leaves the tables that a successor in doubt has dropped or released to its predecessor.
+CREATE OR REPLACE FUNCTION coldfront._return_unused_tables() RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._note_original(stored_as) FROM coldfront.kept_table
+     WHERE purged_at IS NULL AND coldfront._claimant(dropped_by) <> coldfront._owner_id();
+    SELECT coldfront._return_owner_mark(r, (SELECT coldfront._claimant(NULL)))
+      FROM coldfront_catalog.iceberg_tables, coldfront._table_ref(table_namespace, table_name) AS r
+     WHERE CASE WHEN catalog_name = 'ice' AND iceberg_type IS DISTINCT FROM 'VIEW'
+                     AND (SELECT coldfront._claimant(NULL) <> coldfront._owner_id())
+                     AND r NOT IN (SELECT iceberg_table FROM coldfront.tiered_views)
+                THEN coldfront._other_warehouse(r) IS NULL END;
 $$;

@@ -170,18 +170,26 @@ CREATE OR REPLACE FUNCTION coldfront._disown(p_ref text) RETURNS void
 DECLARE
     v_other boolean := coldfront._unbind(p_ref);
     v_token text := CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._token_if_shown(p_ref) END;
+    v_doubt text := coldfront._doubt_of_origin();
 BEGIN
     IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._has_other_owner(p_ref, v_token)
        AND coldfront._owns_files(p_ref) THEN
+        -- In a REST catalog, the token is also that of the predecessor.
+        IF v_doubt IS NOT NULL AND NOT coldfront._lake_is_embedded() AND coldfront._is_inherited(p_ref) THEN
+            RAISE EXCEPTION 'coldfront: cannot release Iceberg table % yet, because %', p_ref, v_doubt
+                USING ERRCODE = '55000', HINT = coldfront._origin_advice() || '.';
+        END IF;
         PERFORM coldfront._mark_original(p_ref) WHERE coldfront._doubts_succession();
         PERFORM coldfront._set_lake_property(p_ref, 'coldfront.owner', '');
     ELSIF NOT v_other THEN
         PERFORM coldfront._mark_original(p_ref);
     END IF;
-    -- A table that a REST catalog hides still has its token, which a later adoption must recognize.
+    -- A table that a REST catalog hides still has its token, which a later adoption must recognize. A server in doubt
+    -- keeps the record too, so that an adoption cannot make the original's table its own.
     DELETE FROM coldfront.lake_token
      WHERE iceberg_table = p_ref AND (v_other OR v_token IS NOT NULL OR tokens = '{}' OR coldfront._lake_is_embedded()
-                                      OR NOT coldfront._is_this_database(noted_by));
+                                      OR NOT coldfront._is_this_database(noted_by))
+       AND (v_other OR v_doubt IS NULL OR NOT coldfront._is_this_database(noted_by));
 END
 $$;
 

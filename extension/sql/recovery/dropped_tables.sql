@@ -238,6 +238,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: the Iceberg table of dropped table % has been adopted', v_name
             USING ERRCODE = '55006', HINT = 'Release it first with coldfront.release_iceberg_table().';
     END IF;
+    -- A rename takes effect at once, and the guard of a REST catalog does not see it.
+    PERFORM coldfront._require_writer(v_kept.stored_as, v_kept.dropped_by) WHERE v_kept.lake IS NOT NULL;
     RETURN v_kept;
 END
 $$;
@@ -306,7 +308,7 @@ CREATE OR REPLACE FUNCTION coldfront._take_dropped_tables(p_from_neighbors boole
     SELECT coldfront._replace_neighbors(stored_as, table_uuid, dropped_by) FROM coldfront.kept_table
      WHERE purged_at IS NULL AND (p_from_neighbors OR coldfront._neighbor_of(dropped_by) IS NULL)
        AND split_part(dropped_by, '/', 2) <> split_part(coldfront._owner_id(), '/', 2);
-    UPDATE coldfront.kept_table AS k SET dropped_by = DEFAULT, lake = coldfront._rest_lake_key()
+    UPDATE coldfront.kept_table AS k SET dropped_by = coldfront._claimant(dropped_by), lake = coldfront._rest_lake_key()
      WHERE (p_from_neighbors OR coldfront._neighbor_of(k.dropped_by) IS NULL)
        AND (k.lake IS NOT DISTINCT FROM coldfront._rest_lake_key()
             OR (coldfront._find_lake_table(k.iceberg_table, k.table_uuid)).ref IS NOT NULL);

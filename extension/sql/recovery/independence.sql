@@ -131,7 +131,9 @@ BEGIN
                  THEN 'If this database may only read its original''s warehouse, set coldfront.warehouse to another '
                       'one and repeat the call.' END);
     END;
-    PERFORM coldfront._return_owner_mark(p_entry.iceberg_table), coldfront._switch_lake_table(p_entry, v_new);
+    PERFORM coldfront._return_owner_mark(iceberg_table, noted_by)
+       FROM coldfront.lake_token WHERE iceberg_table = p_entry.iceberg_table;
+    PERFORM coldfront._switch_lake_table(p_entry, v_new);
     PERFORM coldfront._train_copied_index(p_entry, c) FROM unnest(p_entry.vec_columns) AS c;
     PERFORM coldfront._release_floor();
     RAISE NOTICE 'coldfront: % now has its own Iceberg table %', v_view, v_new;
@@ -199,7 +201,7 @@ BEGIN
     PERFORM coldfront._confirm_empty_database() WHERE coldfront._defers_to_original();
     -- The caller has decided that a failover or pg_upgrade was only a rehearsal.
     PERFORM coldfront._end_succession() WHERE p_table IS NULL;
-    PERFORM coldfront._disinherit()
+    PERFORM coldfront._return_unused_tables(), coldfront._disinherit()
       WHERE p_table IS NULL AND (coldfront._lake_is_shared() OR v_is_elsewhere) AND NOT coldfront._bakery_armed();
     PERFORM coldfront._renounce_buckets() WHERE p_table IS NULL AND EXISTS (SELECT FROM coldfront.offload_bucket);
     -- If two servers both take themselves for the original, the caller has decided that this one is the copy. A

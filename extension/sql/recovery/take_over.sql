@@ -226,7 +226,9 @@ BEGIN
             USING ERRCODE = '55000',
                   HINT = format('To undo the commits that this database lacks, also those of other programs and '
                                 'servers, run SELECT coldfront.take_over(%L, %L, ''database''). Pass ''lake'' instead '
-                                'to accept the catalog''s rows, of which some may be missing or duplicated.',
+                                'to accept the catalog''s rows, of which some may be missing or duplicated. After a '
+                                'rehearsal, undo its commits to all tables with SELECT coldfront.take_over('
+                                'schema_name, table_name, ''database'') FROM coldfront.tiered_views.',
                                 p_entry.schema_name, p_entry.table_name);
     END IF;
     v_actions := coldfront._column_actions(v_found -> 'database', v_found -> 'lake', p_keep = 'lake');
@@ -238,6 +240,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: the state of % that this database had has expired', v_name
             USING ERRCODE = '55000', HINT = 'Keep the rows of the lake instead.';
     ELSE
+        PERFORM coldfront._require_stopped_predecessor(v_name) WHERE v_found ->> 'standing' <> 'pending';
         -- The definition comes first, because the files of an unpublished commit may depend on it.
         PERFORM coldfront._write_lake_table(
                     v_ref, coalesce(v_actions, '[]')
@@ -280,7 +283,7 @@ BEGIN
         PERFORM coldfront._accept_catalog(v_ref);
         UPDATE coldfront.tiered_views SET table_uuid = coldfront._lake_uuid(v_ref) WHERE iceberg_table = v_ref;
         PERFORM coldfront._replace_neighbors(v_ref, v_entry.table_uuid, v_owner);
-        PERFORM coldfront._take_files(v_ref), coldfront._dismiss_commits(v_ref);
+        PERFORM coldfront._take_files(v_ref, v_owner), coldfront._dismiss_commits(v_ref);
         RETURN;
     END IF;
     -- At commit, the relation is bound to the table that the catalog has now. This comes first, because the
@@ -301,7 +304,7 @@ BEGIN
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._give_token(v_ref);
     PERFORM coldfront._replace_neighbors(v_ref, v_entry.table_uuid, v_owner);
-    PERFORM coldfront._take_files(v_ref), coldfront._dismiss_commits(v_ref);
+    PERFORM coldfront._take_files(v_ref, v_owner), coldfront._dismiss_commits(v_ref);
 END
 $$;
 COMMENT ON FUNCTION coldfront.take_over(text, text, text) IS
@@ -324,7 +327,11 @@ BEGIN
     PERFORM coldfront.take_over(schema_name, table_name)
        FROM coldfront.tiered_views LEFT JOIN coldfront.lake_token USING (iceberg_table)
       WHERE coldfront._neighbor_of(noted_by) IS NULL ORDER BY iceberg_table;
-    PERFORM coldfront._take_dropped_tables(p_from_neighbors => false), coldfront._succeed_predecessors();
+    -- Until the doubt has ended, the tables are recorded in the name of a predecessor.
+    PERFORM coldfront._succeed_predecessors();
+    UPDATE coldfront.lake_token SET noted_by = DEFAULT
+     WHERE noted_by <> coldfront._owner_id() AND coldfront._is_this_database(noted_by);
+    PERFORM coldfront._take_dropped_tables(p_from_neighbors => false);
     IF v_original IS NOT NULL THEN
         RAISE WARNING 'coldfront: this database remains a copy of database %', quote_ident(v_original)
             USING HINT = 'To replace that database, or to take tables back from it, pass the name of each table.';

@@ -246,10 +246,11 @@ BEGIN
                                   v_obstacle);
     UPDATE coldfront.kept_table SET stored_as = iceberg_table
      WHERE table_uuid = v_uuid AND (p_purges OR NOT (v_is_shown OR v_is_lost));
-    -- Any database may drop a lost table, but a copy must not remove the files if they come back.
+    -- Any database may drop a lost table, but a copy must not remove the files if they come back. Neither does a
+    -- drop make an inherited table a successor's own.
     UPDATE coldfront.kept_table AS k SET dropped_by = t.noted_by FROM coldfront.lake_token AS t
-     WHERE v_is_lost AND k.table_uuid = v_uuid AND t.iceberg_table = k.iceberg_table
-       AND NOT coldfront._is_this_database(t.noted_by);
+     WHERE k.table_uuid = v_uuid AND t.iceberg_table = k.iceberg_table
+       AND (v_is_lost AND NOT coldfront._is_this_database(t.noted_by) OR coldfront._claimant(t.noted_by) = t.noted_by);
     PERFORM coldfront._note_purge(v_uuid) WHERE p_purges;
     BEGIN
         PERFORM coldfront._save_definition(v_uuid) WHERE NOT v_stays AND coldfront._kind(p) <> 'by_partitions';
@@ -426,7 +427,8 @@ BEGIN
     -- The drop discarded the record of which stamps are this database's.
     PERFORM coldfront._accept_catalog(v_ref);
     -- The new token keeps a copy of the database, which still lists the table as dropped, from removing it.
-    PERFORM coldfront._note_token(v_ref), coldfront._give_token(v_ref), coldfront._take_files(v_ref);
+    PERFORM coldfront._note_token(v_ref), coldfront._give_token(v_ref);
+    PERFORM coldfront._take_files_back(v_ref, v_kept.dropped_by);
 END
 $$;
 COMMENT ON FUNCTION coldfront.undrop_table IS 'Restores a dropped Iceberg table with its rows and its definition';

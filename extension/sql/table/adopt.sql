@@ -192,7 +192,7 @@ BEGIN
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only,
                                         is_writable, table_uuid, vec_columns)
     VALUES (p_schema, p_table, v_ref, v_foreign, true, p_writable, coldfront._lake_uuid(v_ref), v_vectors);
-    INSERT INTO coldfront.lake_token (iceberg_table, tokens) VALUES (v_ref, '{}') ON CONFLICT DO NOTHING;
+    INSERT INTO coldfront.lake_token VALUES (v_ref, '{}', coldfront._claimant(NULL)) ON CONFLICT DO NOTHING;
     PERFORM coldfront._create_foreign_table(
         v_foreign, coldfront._column_list(v_columns, CASE WHEN NOT p_writable THEN v_checks END), v_ref,
         p_schema || '.' || p_table);
