@@ -31,6 +31,8 @@ struct Owner {
 thread_local! {
     /// The owners whose tables this database may change.
     static ACCEPTED: RefCell<Vec<Owner>> = const { RefCell::new(Vec::new()) };
+    /// The IDs of those among them that are predecessors of this server.
+    static PREDECESSORS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
 fn with_token<T>(table: &str, action: impl FnOnce(&Lookup<'_>) -> T) -> T {
@@ -64,9 +66,21 @@ pub fn require_writer(table: &TableRef) -> Result<()> {
     run("SELECT coldfront._require_writer($1, $2)", &[table.to_string().into(), owner.id.clone().into()])?;
     // A standby may turn out to be a copy when it is promoted.
     if owner.id.is_some() && !xact::is_on_standby() {
+        if run("SELECT WHERE coldfront._is_predecessor($1)", &[owner.id.clone().into()])? {
+            PREDECESSORS.with_borrow_mut(|known| known.extend(owner.id.clone()));
+        }
         ACCEPTED.with_borrow_mut(|accepted| accepted.push(owner));
     }
     Ok(())
+}
+
+/// Whether a table that has passed [`require_writer`] is still recorded in the name of a predecessor.
+pub fn is_inherited(table: &TableRef) -> bool {
+    if PREDECESSORS.with_borrow(Vec::is_empty) || !has_marks() {
+        return false;
+    }
+    let owner = with_token(&table.to_string(), |lookup| lookup.newest()).and_then(|it| it.value);
+    owner.is_some_and(|owner| PREDECESSORS.with_borrow(|known| known.contains(&owner)))
 }
 
 /// Whether [`require_writer`] would refuse a table, whose changes must then stay in PostgreSQL.

@@ -23,6 +23,7 @@ use crate::{
     catalog::{embedded, lake_state, registry, server_identity, table::Table, table_uuid},
     engine::{
         client::{Interrupts, decode},
+        copy_guard,
         session::{self, Session},
         transaction::Write,
     },
@@ -51,7 +52,9 @@ pub fn pre_commit() -> Result<()> {
     session::with(|s| s.refuse_doomed())?;
     let tables: Vec<TableRef> = publication::call(&Protocol::ChangedTables)?;
     let names = tables.iter().map(|table| format!("{}.{}", table.namespace, table.name)).collect::<Vec<_>>().join(", ");
-    let is_joint = rules::is_joint(changes_postgres, tables.len()) && !xact::is_on_standby();
+    // A successor may be a rehearsal, whose original would accept a lone commit from an upgraded cluster as its own.
+    let is_inherited = || tables.iter().any(copy_guard::is_inherited);
+    let is_joint = !xact::is_on_standby() && (rules::is_joint(changes_postgres, tables.len()) || is_inherited());
     if embedded::is_used() && session::with(|s| s.txn.has_raw_writes()) {
         xact::with_snapshot(|| tables.iter().try_for_each(embedded::publish::note_raw_write))?;
     }
