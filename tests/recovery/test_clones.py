@@ -209,6 +209,15 @@ def test_a_dismissed_clone_becomes_a_copy(bare: Bare) -> None:
         assert_removes_orphans(bare.pg, db)
 
 
+@pytest.mark.parametrize("bare", [{}], indirect=True)
+def test_raw_sql_purges_a_table_that_has_no_relation(bare: Bare) -> None:
+    with bare.connect() as db:
+        db.execute("SELECT coldfront.raw_query('CREATE TABLE ice.public.scratch (id int)')")
+        file = metadata_file(db, "scratch")
+        db.execute("SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.scratch')")
+        wait_until("the purge", lambda: not file.exists())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("bare", [{}], indirect=True)
 def test_newer_metadata_shows_an_original_that_leaves_no_marks(bare: Bare) -> None:

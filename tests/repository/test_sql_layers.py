@@ -64,7 +64,7 @@ offload/policy.sql: _row_lifecycle
 rollups/refresh.sql: _is_stray_lifecycle _retention_start
 
 # The lake finds out that it is a copy or has moved, also from the marks in a bucket. The remedies are in higher layers.
-lake/local_copies.sql: _forget_lake_table _other_warehouse make_independent
+lake/local_copies.sql: _forget_lake_table make_independent
 lake/run_marks.sql: _ask_bucket _marks_bucket
 lake/warehouse_log.sql: _needs_relocation
 offload/inheritance.sql: _warn_of_copied_server

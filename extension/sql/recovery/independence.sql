@@ -5,17 +5,6 @@
 CREATE OR REPLACE FUNCTION coldfront._read_original(p_warehouse text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_read_original_wrapper';
 
--- Returns the warehouse of a table in the embedded catalog, unless it is the configured one or a default warehouse,
--- which is relocated instead. A metadata file is at <warehouse>/<namespace>/<table>/metadata/<file>, but other programs
--- can put a table anywhere.
-CREATE OR REPLACE FUNCTION coldfront._other_warehouse(p_ref text) RETURNS text
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce(substring(file FROM '^(.*[^/:])(?:/[^/]+){4}$'), substring(file FROM '^(.*[^/:])(?:/[^/]+){2}$'))
-      FROM regexp_replace(coldfront._metadata_location(p_ref), '^file:/+', '/') AS file
-     WHERE NOT coldfront._is_in_warehouse(file, coldfront._embedded_warehouse())
-       AND file NOT LIKE '/%/coldfront/warehouse/%';
-$$;
-
 -- Writes the rows of a relation's foreign table to a new Iceberg table, and returns the name of that table.
 CREATE OR REPLACE FUNCTION coldfront._copy_lake_table(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$

@@ -99,15 +99,6 @@ COMMENT ON FUNCTION coldfront.relocate_warehouse IS
     'Makes the tables of the former warehouse "p_from" use the copies of their files in coldfront.warehouse, and '
     'returns the number of tables';
 
--- A warehouse such as az://container covers every spelling of its container, as in store/object_url.rs.
-CREATE OR REPLACE FUNCTION coldfront._is_in_warehouse(p_file text, p_root text) RETURNS boolean
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN p_root ~ '^(az|azure)://|^(abfs|wasb)s?://[^/@]+(/|$)'
-                THEN starts_with(regexp_replace(p_file, azure, '\2'), regexp_replace(p_root, azure, '\2') || '/')
-                ELSE starts_with(regexp_replace(p_file, '^file:/+', '/'), p_root || '/') END
-      FROM CAST('^(az|azure|abfss?|wasbs?)(://[^/@]+)(@[^/]*)?' AS text) AS azure;
-$$;
-
 -- Whether a file is in the former warehouse. If one of the warehouses contains the other, the longer path decides.
 CREATE OR REPLACE FUNCTION coldfront._is_in_former_warehouse(p_file text, p_from text) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$

@@ -91,19 +91,24 @@ pub fn refuses(table: &TableRef) -> Result<bool> {
 
 /// Checks a statement of raw SQL that has run, because only the engine knows which tables it has changed. The error
 /// rolls the statement back before the catalog learns of it.
-pub fn check_raw_write(sql: &str) -> Result<()> {
-    if !has_marks() {
+pub fn check_raw_write() -> Result<()> {
+    if embedded::is_used() || !has_marks() {
         return Ok(());
     }
-    if !embedded::is_used() {
-        let changed: Vec<TableRef> = session::with(|s| {
-            decode(&s.connection()?.call(Kind::Upkeep, Kind::Done, &Upkeep::AffectedTables, Interrupts::Serve)?)
-        })?;
-        changed.iter().try_for_each(require_writer)?;
-    }
-    let mut purged = lake_names::purged_tables(sql).into_iter();
+    let changed: Vec<TableRef> = session::with(|s| {
+        decode(&s.connection()?.call(Kind::Upkeep, Kind::Done, &Upkeep::AffectedTables, Interrupts::Serve)?)
+    })?;
+    changed.iter().try_for_each(require_writer)
+}
+
+/// Checks the purges of raw SQL before it runs, because the checks read tables that the transaction no longer sees afterward.
+pub fn check_raw_purges(sql: &str) -> Result<()> {
     let check = "SELECT coldfront._require_sole_run($1), coldfront._separate_copies($1)";
-    purged.try_for_each(|table| run(check, &[table.to_string().into()]).map(drop))
+    for table in lake_names::purged_tables(sql).iter().filter(|_| has_marks()) {
+        require_writer(table)?;
+        run(check, &[table.to_string().into()])?;
+    }
+    Ok(())
 }
 
 /// An update of the extension writes to tables before it has created the functions.

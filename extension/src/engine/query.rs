@@ -69,7 +69,7 @@ fn read_batches(
     }
     session::ensure_connected()?;
     if scope == Scope::Write && !is_query(sql) {
-        write::admit_raw_sql()?;
+        write::admit_raw_sql(sql)?;
     }
     let unreadable =
         |e: arrow_schema::ArrowError| Error::EngineLost { cause: format!("Could not decode the engine's rows: {e}.") };
@@ -115,7 +115,7 @@ fn read_batches(
         Ok(stream)
     })?;
     if scope == Scope::Write && !is_query(sql) {
-        copy_guard::check_raw_write(sql)?;
+        copy_guard::check_raw_write()?;
     }
     if is_query(sql) && decoder.schema().is_some_and(|schema| !accepts(&schema)) {
         session::with(|s| s.close_stream(stream));

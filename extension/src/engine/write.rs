@@ -83,8 +83,9 @@ pub fn stamp_to_stage(table: &TableRef) -> Option<Stamp> {
     file_stamp::own(described.is_some_and(|table| table.is_on_path_wal))
 }
 
-/// Must precede a statement of raw SQL that may write files or create a table.
-pub fn admit_raw_sql() -> Result<()> {
+/// Must precede a statement of raw SQL that may write or remove files, or create a table.
+pub fn admit_raw_sql(sql: &str) -> Result<()> {
+    copy_guard::check_raw_purges(sql)?;
     if embedded::is_used() {
         claims::expect_new_table();
     }
@@ -96,7 +97,7 @@ pub fn exec(sql: &str, table: &TableRef) -> Result<u64> {
     let verb = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     let kind = if matches!(verb.as_str(), "CREATE" | "ALTER" | "DROP") { Write::Unseen } else { Write::Rows };
     session::ensure_connected()?;
-    admit_raw_sql()?;
+    admit_raw_sql(sql)?;
     copy_guard::require_writer(table)?;
     let rows = session::with(|s| -> Result<u64> {
         s.refuse_doomed()?;
@@ -110,7 +111,7 @@ pub fn exec(sql: &str, table: &TableRef) -> Result<u64> {
         }
         Ok(decode::<Done>(&response)?.rows)
     })?;
-    copy_guard::check_raw_write(sql).map(|()| rows)
+    copy_guard::check_raw_write().map(|()| rows)
 }
 
 /// Creates a namespace in a REST catalog. This is not transactional: a table can only be staged in a namespace that
