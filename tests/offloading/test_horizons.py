@@ -243,6 +243,30 @@ def test_a_template_copy_needs_no_job_of_its_own(site, copy):
     assert not site.has_first_objects() and site.remedies("the server") == []
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("other", ["none", "has the same name and address"])
+def test_a_disconnected_standby_is_not_mistaken_for_another(site, other):
+    with site.connect() as db:
+        db.execute("ALTER SYSTEM SET wal_keep_size = '1GB'")
+        db.execute("SELECT pg_reload_conf()")
+    late, prompt = site.backup("-R"), site.backup("-R")
+    reports = "SELECT count(replay_lsn) = %s FROM pg_stat_replication"
+    try:
+        if other != "none":
+            prompt.start()
+        with started(late), site.connect() as db:
+            recovery.wait_for_replay(db, late)
+            wait_until("the reports", lambda: db.execute(reports, [1 + (other != "none")]).fetchone()[0])
+            site.wait_days(0.01)
+        site.give_up_objects()
+        for _ in range(2):
+            site.wait_days(10)
+        site.expire(3)
+        assert site.has_first_objects()
+    finally:
+        prompt.kill()
+
+
 @pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("state", ["connected", "disconnected", "only a slot", "never seen by a run"])
 def test_a_standby_keeps_what_it_needs(site, state):

@@ -50,6 +50,20 @@ CREATE OR REPLACE FUNCTION coldfront._original_database() RETURNS name
       FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table);
 $$;
 
+-- Returns a database of this cluster that owns or used to own a table of this one. This and the next function run as
+-- their owner to use the server's identity.
+CREATE OR REPLACE FUNCTION coldfront._template_database() RETURNS name
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(coldfront._original_database(),
+                    (SELECT datname FROM pg_database WHERE oid = (coldfront._recorded_identity()).template));
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._note_template() RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.server_identity SET template = d.oid
+      FROM pg_database AS d WHERE d.datname = coldfront._original_database() AND template IS DISTINCT FROM d.oid;
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._tell_former_owner(p_database oid, p_request text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_tell_former_owner_wrapper';
 

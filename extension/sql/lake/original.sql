@@ -60,6 +60,16 @@ CREATE OR REPLACE FUNCTION coldfront._record_place() RETURNS void
      WHERE server = coldfront._server_id() AND coldfront._has_moved();
 $$;
 
+-- Replaces the recorded machine and directory, by default with the present ones. Returns the former ones.
+CREATE OR REPLACE FUNCTION coldfront._exchange_place(p_place text[] DEFAULT NULL) RETURNS text[]
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.server_identity AS i
+       SET machine = coalesce(p_place[1], coldfront._machine()),
+           data_directory = coalesce(p_place[2], current_setting('data_directory'))
+      FROM coldfront._recorded_identity() AS former
+     WHERE i.server = former.server RETURNING ARRAY[former.machine, former.data_directory];
+$$;
+
 -- Ends the doubt for all tables, including the dropped ones.
 CREATE OR REPLACE FUNCTION coldfront._confirm_origin() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

@@ -103,7 +103,7 @@ BEGIN
         PERFORM coldfront._strip_definition(v_cold), coldfront._replace_delta(v_entry, v_table);
     ELSE
         UPDATE pg_class SET reloptions = (SELECT reloptions FROM pg_class WHERE oid = v_source) WHERE oid = v_table;
-        PERFORM coldfront._adopt_delta(v_table, v_source);
+        PERFORM coldfront._adopt_delta(v_table, v_source), coldfront._leave_extension(v_source, NULL);
         PERFORM coldfront._unguarded(p_view, format('DROP TABLE %s', v_source));
         -- An older snapshot would not see the undrained rows.
         PERFORM coldfront._note_cutover(v_entry.iceberg_table, pg_current_xact_id()::xid::text::bigint);
@@ -143,7 +143,9 @@ BEGIN
                             WHERE coldfront._awaits_conversion(v) ORDER BY schema_name, table_name LOOP
         BEGIN
             PERFORM coldfront._convert_older_table(v_ref);
-        EXCEPTION WHEN OTHERS THEN
+        -- OTHERS includes neither a failed ASSERT in the owner's code nor its cancellation. Either would undo the
+        -- conversion of the other tables, and end each drain worker of the database before its first drain.
+        EXCEPTION WHEN OTHERS OR assert_failure OR query_canceled THEN
             cause := regexp_replace(SQLERRM, '^coldfront: ', '');
             RETURN NEXT;
         END;

@@ -1,15 +1,19 @@
 -- The steps of legacy/conversion.sql that only some Iceberg tables need.
 
--- An update of the extension would make a new table one of its members, which dumps leave out.
-CREATE OR REPLACE FUNCTION coldfront._leave_extension(p_table regclass) RETURNS void
+-- An update of the extension would make a new table one of its members, which dumps leave out. NULL means any
+-- extension.
+CREATE OR REPLACE FUNCTION coldfront._leave_extension(p_table regclass, p_extension name DEFAULT 'coldfront')
+    RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    DELETE FROM pg_depend
-     WHERE (classid, deptype) = ('pg_class'::regclass, 'e')
+    DELETE FROM pg_depend USING pg_extension AS e
+     WHERE (classid, deptype, refobjid) = ('pg_class'::regclass, 'e', e.oid)
+       AND extname = coalesce(p_extension, extname)
        AND (objid = p_table
             OR objid IN (
                 SELECT objid FROM pg_depend WHERE (classid, refobjid, deptype) = ('pg_class'::regclass, p_table, 'i')));
-    DELETE FROM pg_depend USING pg_type AS t
-     WHERE (classid, deptype) = ('pg_type'::regclass, 'e') AND objid IN (t.oid, t.typarray) AND t.typrelid = p_table;
+    DELETE FROM pg_depend USING pg_type AS t, pg_extension AS e
+     WHERE (classid, deptype, refobjid) = ('pg_type'::regclass, 'e', e.oid) AND extname = coalesce(p_extension, extname)
+       AND objid IN (t.oid, t.typarray) AND t.typrelid = p_table;
     DELETE FROM pg_init_privs WHERE (classoid, objoid) = ('pg_class'::regclass, p_table);
 $$;
 
@@ -112,16 +116,19 @@ DECLARE
     v_table  regclass := coldfront._base_table(v_entry.foreign_table);
     v_name   name := coldfront._unused_name(v_entry.schema_name, (v_entry.table_name || '_table')::name);
     v_rollup regclass;
+    v_grants text[];
     v        record;
 BEGIN
+    -- Up to release 0.3.0, a REVOKE on the view did not reach the table.
+    PERFORM coldfront._confine_grants(v_table, p_view);
     -- These roles could not reach the table in its former schema, and must not bypass the view now.
     PERFORM coldfront._ddl(v_table, format('REVOKE ALL ON %s FROM %s CASCADE', v_table, coldfront._grantee(grantee)))
-       FROM (SELECT DISTINCT grantee FROM pg_class, aclexplode(relacl) WHERE oid = v_table AND grantee <> relowner) AS g
+       FROM (SELECT DISTINCT grantee FROM coldfront._privileges_of(v_table)) AS g
       WHERE NOT has_schema_privilege(grantee, 'coldfront_base', 'USAGE')
         AND NOT EXISTS (SELECT FROM pg_class, pg_options_to_table(reloptions)
                          WHERE oid = p_view AND option_name = 'security_invoker' AND option_value::boolean);
-    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name));
     PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, v_name));
+    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name));
     UPDATE coldfront.tiered_views SET table_name = v_name WHERE iceberg_table = v_entry.iceberg_table;
     UPDATE coldfront.time_travel_grant SET relation = v_table WHERE relation = p_view;
     PERFORM coldfront._name_cold_tables(v_entry.schema_name), coldfront._mirror_row_security(v_table);
@@ -131,13 +138,20 @@ BEGIN
                LEFT JOIN coldfront._identities(p_view, v_table) AS i USING (sequence) LOOP
         UPDATE pg_depend SET (refobjid, refobjsubid) = (v_table, v.attnum)
          WHERE (classid, objid, refobjid) = ('pg_class'::regclass, v.sequence, p_view);
-        -- With its own default, the view's writers would need a privilege on the sequence. A trigger or a rule for
-        -- INSERT has always needed that default.
-        PERFORM coldfront._ddl(v_table, format('ALTER VIEW %s ALTER %I DROP DEFAULT', p_view, v."column"))
-          WHERE v.is_identity AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = p_view AND tgtype & 4 <> 0)
-            AND NOT EXISTS (SELECT FROM pg_rewrite WHERE (ev_class, ev_type) = (p_view, '3'));
+        CONTINUE WHEN NOT v.is_identity;
+        -- With its own default, the view's writers need a privilege on the sequence. Only a trigger or a rule for
+        -- INSERT needs that default.
+        IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = p_view AND tgtype & 4 <> 0)
+           OR EXISTS (SELECT FROM pg_rewrite WHERE (ev_class, ev_type) = (p_view, '3')) THEN
+            v_grants := v_grants || ARRAY(
+                SELECT DISTINCT format('GRANT USAGE ON SEQUENCE %s TO %s', v.sequence, coldfront._grantee(grantee))
+                  FROM coldfront._privileges_of(p_view) WHERE privilege = 'INSERT');
+        ELSE
+            PERFORM coldfront._ddl(v_table, format('ALTER VIEW %s ALTER %I DROP DEFAULT', p_view, v."column"));
+        END IF;
     END LOOP;
     PERFORM coldfront._restore_identities(v_table);
+    PERFORM coldfront._ddl(v_table, array_to_string(v_grants, '; '));
     RAISE WARNING 'coldfront: % stays a view, because %. Its rows are in the table %', p_view, p_reason, v_table
         USING HINT = 'Name that table in DDL, in calls of ColdFront, and in the functions of the view''s triggers.';
     -- A rollup cannot track the changes of an ordinary view. Without its registration, it computes all buckets.

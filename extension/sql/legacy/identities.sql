@@ -11,6 +11,8 @@ CREATE OR REPLACE FUNCTION coldfront._identities(p_table regclass, p_source regc
       JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (p_source, s."column") AND a.attnotnull
       JOIN pg_attrdef AS e ON (e.adrelid, e.adnum) = (a.attrelid, a.attnum)
      WHERE obj_description(s.sequence, 'pg_class') = 'Numbers an identity column.'
+       -- Any owner can write that comment, and the text of the default does not show a cast.
+       AND a.atttypid IN ('smallint'::regtype, 'integer'::regtype, 'bigint'::regtype)
        AND pg_get_expr(e.adbin, e.adrelid)
            = format($text$nextval('%s'::regclass)$text$, replace(s.sequence::text, $q$'$q$, $q$''$q$));
 $$;

@@ -287,7 +287,9 @@ CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name na
                      WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
      WHERE NOT coldfront._is_copied_lifecycle(schema_name, table_name)
        AND NOT coldfront._is_stray_lifecycle(schema_name, table_name)
-       AND NOT (SELECT coldfront._defers_to_predecessor())
+       -- A pass makes the partitions before it needs the lake, and the application's writes cannot wait for a call.
+       AND (NOT (SELECT coldfront._defers_to_predecessor())
+            OR c.time_column IS NULL AND c.premake > 0 AND NOT (SELECT coldfront._is_new_run()))
        AND NOT coldfront._awaits_restore(schema_name, table_name)
        AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
        -- A pass by rows reads the whole hot tier, so it takes at most a hundredth of the time, but runs

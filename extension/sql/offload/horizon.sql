@@ -17,9 +17,14 @@ CREATE OR REPLACE FUNCTION coldfront._standby_positions(p_former jsonb) RETURNS 
                r.replay_lsn AS lsn, now() AS seen_at, s.name IS NOT NULL AS has_slot
           FROM pg_stat_replication AS r LEFT JOIN slot AS s ON s.active_pid = r.pid
          WHERE r.replay_lsn IS NOT NULL),
+    -- Standbys without slots can share a name. If fewer of them are connected, the slowest may be the missing one.
+    former AS (
+        SELECT *, row_number() OVER (PARTITION BY name ORDER BY lsn DESC, seen_at DESC) AS place
+          FROM jsonb_to_recordset(p_former) AS f (name text, lsn pg_lsn, seen_at timestamptz, has_slot boolean)
+         WHERE seen_at IS NOT NULL),
     absent AS (
-        SELECT * FROM jsonb_to_recordset(p_former) AS f (name text, lsn pg_lsn, seen_at timestamptz, has_slot boolean)
-         WHERE name NOT IN (SELECT name FROM connected) AND seen_at IS NOT NULL
+        SELECT name, lsn, seen_at, has_slot FROM former AS f
+         WHERE place > (SELECT count(*) FROM connected AS c WHERE c.name = f.name)
            AND CASE WHEN has_slot THEN name IN (SELECT name FROM slot) ELSE now() - seen_at < '30 days' END)
     SELECT coalesce(jsonb_agg(to_jsonb(a)), '[]')
       FROM (TABLE connected UNION ALL TABLE absent

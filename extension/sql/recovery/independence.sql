@@ -122,7 +122,7 @@ BEGIN
     END;
     PERFORM coldfront._return_owner_mark(iceberg_table, noted_by)
        FROM coldfront.lake_token WHERE iceberg_table = p_entry.iceberg_table;
-    PERFORM coldfront._switch_lake_table(p_entry, v_new);
+    PERFORM coldfront._note_template(), coldfront._switch_lake_table(p_entry, v_new);
     PERFORM coldfront._train_copied_index(p_entry, c) FROM unnest(p_entry.vec_columns) AS c;
     PERFORM coldfront._release_floor();
     RAISE NOTICE 'coldfront: % now has its own Iceberg table %', v_view, v_new;
@@ -149,7 +149,7 @@ DECLARE
                                       AND NOT coldfront._is_this_database(noted_by));
 BEGIN
     IF (v_is_copied OR EXISTS (SELECT FROM coldfront._open_predecessors() WHERE is_replaced))
-       AND NOT coldfront._bakery_armed() AND coldfront._original_database() IS NULL
+       AND NOT coldfront._bakery_armed() AND coldfront._template_database() IS NULL
        AND NOT EXISTS (SELECT FROM coldfront.offload_bucket WHERE named_in <> coldfront._database_oid()) THEN
         PERFORM coldfront._declare_copy(coldfront._server_id()), coldfront._warn_of_copied_server();
     END IF;
@@ -186,6 +186,16 @@ BEGIN
     v_is_elsewhere := EXISTS (SELECT FROM coldfront.tiered_views
                                WHERE coldfront._other_warehouse(iceberg_table) IS NOT NULL);
     v_was_owner := coldfront._owns_any_table();
+    -- The call would declare the whole server a clone, although the caller may speak only of this database.
+    IF p_table IS NULL AND v_was_owner AND coldfront._has_moved() AND coldfront._template_database() IS NOT NULL
+       AND (coldfront._lake_is_shared() OR EXISTS (SELECT FROM coldfront.offload_bucket)) THEN
+        RAISE EXCEPTION 'coldfront: cannot make this template copy independent yet, because %',
+            coldfront._why_maybe_copy()
+            USING ERRCODE = '55000',
+                  HINT = format('If this server is a clone, make the call in database %I first. Only if it replaces '
+                                'the other one, first run SELECT coldfront.take_over() here.',
+                                coldfront._template_database());
+    END IF;
     -- On a server that has moved, the new tables could not be written otherwise.
     PERFORM coldfront._confirm_empty_database() WHERE coldfront._defers_to_original();
     -- The caller has decided that a failover or pg_upgrade was only a rehearsal.

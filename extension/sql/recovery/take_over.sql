@@ -256,6 +256,7 @@ DECLARE
     v_entry coldfront.tiered_views;
     v_ref   text;
     v_owner text;
+    v_place text[];
 BEGIN
     PERFORM coldfront._reject_on_standby();
     IF p_keep NOT IN ('database', 'lake') THEN
@@ -263,6 +264,9 @@ BEGIN
             USING ERRCODE = '22023', HINT = 'Valid values are "database" and "lake".';
     END IF;
     PERFORM coldfront._notice_clone();
+    -- A server that has moved may write for this call, which take_over() demands first if the rows differ. Its doubt
+    -- stays.
+    v_place := CASE WHEN p_keep IS NOT NULL AND coldfront._defers_to_original() THEN coldfront._exchange_place() END;
     PERFORM coldfront._reinstate_lake_table(p_schema, p_table);
     PERFORM coldfront._inherit_cold_rows(p_schema, p_table);
     v_entry := coldfront._registered(p_schema, p_table);
@@ -277,6 +281,7 @@ BEGIN
         UPDATE coldfront.tiered_views SET table_uuid = coldfront._lake_uuid(v_ref) WHERE iceberg_table = v_ref;
         PERFORM coldfront._replace_neighbors(v_ref, v_entry.table_uuid, v_owner);
         PERFORM coldfront._take_files(v_ref, v_owner), coldfront._dismiss_commits(v_ref);
+        PERFORM coldfront._exchange_place(v_place) WHERE v_place IS NOT NULL;
         RETURN;
     END IF;
     -- At commit, the relation is bound to the table that the catalog has now. This comes first, because the
@@ -298,6 +303,7 @@ BEGIN
     PERFORM coldfront._give_token(v_ref);
     PERFORM coldfront._replace_neighbors(v_ref, v_entry.table_uuid, v_owner);
     PERFORM coldfront._take_files(v_ref, v_owner), coldfront._dismiss_commits(v_ref);
+    PERFORM coldfront._exchange_place(v_place) WHERE v_place IS NOT NULL;
 END
 $$;
 COMMENT ON FUNCTION coldfront.take_over(text, text, text) IS

@@ -13,6 +13,8 @@ CREATE TABLE IF NOT EXISTS coldfront.server_identity (
 ALTER TABLE coldfront.server_identity ADD COLUMN IF NOT EXISTS machine text;
 -- The predecessors that this server does not replace. It has only got its own copy of their warehouse.
 ALTER TABLE coldfront.server_identity ADD COLUMN IF NOT EXISTS originals text[] NOT NULL DEFAULT '{}';
+-- The database of this cluster whose files this one has used until it got its own.
+ALTER TABLE coldfront.server_identity ADD COLUMN IF NOT EXISTS template oid;
 COMMENT ON TABLE coldfront.server_identity IS
     'The server on which this database last ran as a primary, and the servers before it';
 

@@ -88,7 +88,9 @@ CREATE OR REPLACE FUNCTION coldfront._unused_name(p_schema text, p_name text) RE
 DECLARE
     v_number integer;
 BEGIN
-    WHILE to_regclass(format('%I.%I', p_schema, concat(p_name, v_number))) IS NOT NULL LOOP
+    -- A table needs its name for its row type too.
+    WHILE to_regclass(format('%I.%I', p_schema, concat(p_name, v_number))) IS NOT NULL
+          OR to_regtype(format('%I.%I', p_schema, concat(p_name, v_number))) IS NOT NULL LOOP
         v_number := coalesce(v_number, 0) + 1;
         WHILE octet_length(concat(p_name, v_number)) > 63 LOOP
             p_name := left(p_name, -1);
