@@ -151,7 +151,8 @@ BEGIN
     -- The marks of runs decide which server publishes.
     ALTER TABLE IF EXISTS coldfront.published_table
         DROP COLUMN IF EXISTS mark_since, DROP COLUMN IF EXISTS watched_by, DROP COLUMN IF EXISTS published_by;
-    ALTER TABLE IF EXISTS coldfront.newer_metadata DROP COLUMN written_at, DROP COLUMN dismissed_at;
+    ALTER TABLE IF EXISTS coldfront.newer_metadata
+        DROP COLUMN IF EXISTS written_at, DROP COLUMN IF EXISTS dismissed_at;
 
     -- The prefix is reserved, so a stored value of a setting that is gone would fail pg_upgrade, a restore, and each
     -- call of its function. For the same reason, RESET cannot remove it.
