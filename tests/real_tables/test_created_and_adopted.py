@@ -247,3 +247,11 @@ def test_a_dropped_table_comes_back_with_the_same_parts_and_runs_no_code(bare, d
     assert (dump(), messages) == (before, [])
     db.execute("INSERT INTO t VALUES (2)")
     assert db.execute("TABLE t ORDER BY id").fetchall() == [(1, "new", 1, 2), (2, "new", 2, 4)]
+
+
+def test_a_column_of_an_adopted_table_does_not_go_with_its_type(db):
+    make(db, "created")
+    db.execute("CREATE DOMAIN label AS text; SELECT coldfront.release_iceberg_table(current_schema, 't')")
+    db.execute("SELECT coldfront.adopt_iceberg_table(current_schema, 't', NULL, true, jsonb_build_object('v', current_schema || '.label'))")
+    fails(db, "DROP DOMAIN label CASCADE", "0A000")
+    assert rows(db) == ROWS

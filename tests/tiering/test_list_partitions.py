@@ -377,3 +377,22 @@ def test_an_untiered_partition_does_not_get_the_name_of_its_neighbor(db):
     for month in 1, 2, 3, 4:
         assert db.execute(f"SELECT extract(month FROM ts) FROM local_p20200{month}").fetchall() == [(month,)]
     db.execute("DROP TABLE local")
+
+
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize("bounds", ["DEFAULT", "FOR VALUES FROM ('2019-01-01') TO (MAXVALUE)"], ids=["default", "late"])
+def test_a_parallel_restore_loads_a_partition_that_has_cold_rows_too(bare, bounds):
+    with bare.connect() as admin:
+        for name in "dumped", "restored":
+            admin.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
+            admin.execute(f"CREATE DATABASE {name} TEMPLATE template0")
+    with bare.connect(dbname="dumped") as db, bare.connect(dbname="restored") as restored:
+        db.execute("""CREATE EXTENSION coldfront; CREATE TABLE t (id int, ts date NOT NULL) PARTITION BY RANGE (ts);
+                      CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01'); INSERT INTO t VALUES (1, '2020-06-01')""")
+        db.execute("CALL coldfront.tier_table('t', hot_period => '90 days', method => 'partitions')")
+        db.execute("CALL coldfront.archive_now('t')")
+        db.execute(f"CREATE TABLE t_rest PARTITION OF t {bounds}; INSERT INTO t VALUES (2, '2019-06-01'), (3, '2999-01-01')")
+        dump = str(bare.pg.dir / "parallel.dump")
+        bare.pg.tool("pg_dump", "-d", db.info.dsn, "--format=custom", f"--file={dump}")
+        bare.pg.tool("pg_restore", "-d", restored.info.dsn, "--jobs=2", dump)
+        assert restored.execute("SELECT id FROM t ORDER BY id").fetchall() == [(1,), (2,), (3,)]

@@ -5,6 +5,7 @@ The stored clusters have plain views. `hide` builds the others as those releases
 
 from __future__ import annotations
 
+import gzip
 import os
 from collections.abc import Iterator
 
@@ -119,8 +120,9 @@ def test_what_needs_the_conversion_names_it(db):
         "CREATE FUNCTION public.no() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';"
         "CREATE TRIGGER keep INSTEAD OF DELETE ON public.t FOR EACH ROW EXECUTE FUNCTION public.no()",
         'CREATE VIEW public.direct AS TABLE coldfront_base."public.t"',
+        "CREATE TABLE public.history (former public.t[])",
     ],
-    ids=["rule", "index", "trigger", "dependent"],
+    ids=["rule", "index", "trigger", "dependent", "row_type"],
 )
 def test_a_view_that_would_lose_something_stays_in_front_of_its_table(db, feature):
     unguarded(db, f'{feature}; GRANT SELECT, DELETE ON coldfront_base."public.t" TO app')
@@ -196,3 +198,36 @@ def test_a_view_that_was_dumped_as_a_table_keeps_its_identity(bare, db):
     with restored(bare, db, dump.replace('"kind": "decoupled"', '"kind": "decoupled", "is_view": true')) as other:
         assert kind(other, "t") == "r"
         assert_works_for_the_application(other, "t")
+
+
+@pytest.mark.postgres(18, "NOT NULL NOT VALID")
+def test_a_constraint_that_was_not_valid_stays_so(bare, db):
+    change(db, "t", "INSERT INTO {} VALUES (300, NULL)")
+    unguarded(db, """ALTER TABLE coldfront_base."public.t" ADD CONSTRAINT given NOT NULL v NOT VALID""")
+    db.execute(CONVERT)
+    with restored(bare, db, bare.pg.tool("pg_dump", "-d", db.info.dsn).stdout) as other:
+        assert differences(other, "t") == []
+    assert db.execute("SELECT convalidated FROM pg_constraint WHERE conname = 'given'").fetchall() == [(False,)]
+    fails(db, "INSERT INTO t VALUES (1, NULL)", "23502")
+
+
+def test_the_writers_of_a_view_with_a_rule_for_insert_keep_its_identity(db):
+    unguarded(db, "CREATE TABLE public.log (v text); CREATE RULE note AS ON INSERT TO public.t DO ALSO INSERT INTO public.log VALUES (NEW.v)")
+    # Up to release 0.5.0, the writers relied on this privilege.
+    db.execute(f"GRANT USAGE ON SEQUENCE t_id TO PUBLIC; {CONVERT}")
+    assert_works_for_the_application(db, "t_table")
+
+
+def test_a_dump_after_the_update_has_the_privileges_on_an_identity(bare, db):
+    db.execute("GRANT USAGE ON SEQUENCE t_id TO PUBLIC; GRANT SELECT ON SEQUENCE t_id TO app")
+    stored.pretend_release(db)
+    db.execute("ALTER EXTENSION coldfront UPDATE")
+    assert "GRANT SELECT ON SEQUENCE public.t_id TO app" in bare.pg.tool("pg_dump", "-d", db.info.dsn, "--schema-only").stdout
+
+
+@pytest.mark.slow
+def test_a_view_of_a_stored_dump_can_be_published(bare, db):
+    db.execute("CREATE ROLE keeper")
+    with restored(bare, db, gzip.decompress(stored.dump("0.6.0").read_bytes()).decode()) as other:
+        other.execute("CREATE PUBLICATION direct FOR TABLE kept.direct")
+        change(other, "kept.direct", "DELETE FROM {} WHERE id = 100")

@@ -558,3 +558,6 @@ def test_the_update_handles_drains_that_only_the_lake_has():
         db.execute("SELECT coldfront.drain('kept.undrained')")
         assert_equal_to_heap(db, ["kept.undrained"])
         assert db.execute("SELECT coldfront.drain('kept.events'), count(*) FROM pg_tables WHERE tablename LIKE 'events_aside%'").fetchone() == (0, 1)
+        (aside,) = db.execute("SELECT format('kept.%I', tablename) FROM pg_tables WHERE tablename LIKE 'events_aside%'").fetchone()
+        assert f"COPY {aside}" in server.pg.tool("pg_dump", "-d", db.info.dsn).stdout
+        db.execute(f"DROP TABLE {aside}")

@@ -199,6 +199,9 @@ BEGIN
         PERFORM coldfront._add_cold_tier(p_table, (p_label ->> 'time_column')::name, p_label ->> 'cutoff');
         PERFORM coldfront._switch_access_method(p_table);
     ELSE
+        -- Releases 0.5.0 and 0.6.0 dumped a view as a table, without the replica identity of its base table.
+        PERFORM coldfront._unguarded(p_table, format('ALTER TABLE %s REPLICA IDENTITY FULL', p_table))
+          WHERE p_label ? 'is_view';
         PERFORM coldfront._bind_table(p_table, NULL, v_keys);
         PERFORM coldfront._switch_access_method(p_table);
     END IF;

@@ -20,7 +20,10 @@ DECLARE
 BEGIN
     PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name))
        FROM coldfront._columns(p_source)
-      WHERE not_null;
+      WHERE not_null
+        AND name NOT IN (SELECT attname
+                           FROM pg_constraint JOIN pg_attribute ON (attrelid, attnum) = (conrelid, conkey[1])
+                          WHERE conrelid = p_source AND contype = 'n' AND NOT convalidated);
     PERFORM coldfront._on_heap_part(
         p_table,
         format('SELECT coldfront._copy_not_null_names(%1$L, %2$L), coldfront._copy_statistics_settings(%1$L, %2$L)',
@@ -29,7 +32,7 @@ BEGIN
                                     format('ALTER TABLE %s ADD CONSTRAINT %I %s',
                                            p_table, conname, coldfront._check_definition(oid, p_table)))
        FROM pg_constraint
-      WHERE conrelid = p_source AND contype = 'c'
+      WHERE conrelid = p_source AND (contype = 'c' OR (contype = 'n' AND NOT convalidated))
         AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = p_table);
     UPDATE pg_description SET objoid = t.oid
       FROM pg_constraint AS c JOIN pg_constraint AS t USING (conname)

@@ -92,6 +92,15 @@ CREATE OR REPLACE FUNCTION coldfront._reason_for_view(p_view regclass, p_source 
           WHERE ARRAY(SELECT name FROM coldfront._columns(p_view) ORDER BY "position")
                 <> ARRAY(SELECT attname FROM pg_attribute
                           WHERE attrelid = p_source AND attnum > 0 AND NOT attisdropped ORDER BY attnum)),
+        -- PostgreSQL does not rewrite a table whose rows are stored in another one.
+        (WITH RECURSIVE users (class, oid) AS (
+             SELECT 'pg_type'::regclass::oid, reltype FROM pg_class WHERE oid = p_view
+             UNION
+             SELECT classid, objid FROM users JOIN pg_depend ON (refclassid, refobjid) = (class, users.oid)
+              WHERE classid = 'pg_type'::regclass OR (class, classid) = ('pg_type'::regclass, 'pg_class'::regclass))
+         SELECT min(c.oid::regclass::text) || ' uses its row type'
+           FROM users JOIN pg_class AS c ON (c.tableoid, c.oid) = (class, users.oid)
+          WHERE relkind IN ('r', 'p', 'm', 'i', 'I')),
         -- A base table would be dropped, and only its defaults, triggers and plain constraints are moved.
         (SELECT format('its table has row security') FROM pg_class
           WHERE oid = p_source AND relkind = 'r' AND relrowsecurity),

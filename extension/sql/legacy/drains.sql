@@ -29,6 +29,9 @@ BEGIN
                                             WHERE iceberg_table = p_ref AND ordinal = 0
                                               AND settled_by = v_drain[1]::bigint) THEN
         PERFORM coldfront._set_rows_aside(v_entry, 9223372036854775807);
+        PERFORM coldfront._leave_extension(c.oid) FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+          WHERE nspname = v_entry.schema_name AND relkind = 'r'
+            AND starts_with(relname, left(v_entry.table_name, 40) || '_aside_');
         RAISE WARNING 'coldfront: set the undrained changes of % aside, because the original of this backup has '
                       'drained them', coldfront._view_of(v_entry)
             USING HINT = 'The table has the present rows of the lake. The changes are in a table with _aside_ in its '

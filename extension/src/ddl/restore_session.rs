@@ -22,7 +22,7 @@ pub fn is_restoring() -> bool {
     is_restoring_as_any_role() && privilege::is_administrator()
 }
 
-/// Like [`is_restoring`], but any role can claim this, so no check may be skipped because of it.
+/// Like [`is_restoring`], but any role can claim this, so it must not give a role any privilege.
 pub fn is_restoring_as_any_role() -> bool {
     table::is_loading_dump()
         // pg_upgrade creates the objects of the extension one by one, and restores no rows.

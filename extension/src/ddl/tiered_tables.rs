@@ -13,7 +13,7 @@ use super::{
     call::call,
     drops::archived_names,
     plan::Plan,
-    syntax,
+    restore_session, syntax,
     tier_roles::{Role, refuse_for_part, role},
 };
 use crate::{
@@ -144,6 +144,13 @@ fn refuse_leaving_cold_rows(statement: Tree) {
             .collect(),
         _ => return,
     };
+    // A parallel restore truncates each new partition before it loads it, and may have loaded the cold rows already.
+    if statement.tag() == Tag::T_TruncateStmt
+        && ranges.iter().all(|range| !range.inh())
+        && restore_session::is_restoring_as_any_role()
+    {
+        return;
+    }
     let tables: Vec<_> = ranges.iter().copied().map(syntax::resolve).collect();
     archived_names::refuse(&ranges, &tables, statement.tag() == Tag::T_DropStmt);
     // Release 0.6.0 accepted a list partition without a range level.

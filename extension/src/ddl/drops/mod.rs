@@ -36,7 +36,11 @@ pub fn prepare(statement: Tree) {
     if registry::oid().is_none_or(|registry| objects.contains(&Object::relation(registry))) {
         return;
     }
-    let relations: Vec<_> = objects.into_iter().filter_map(Object::as_relation).collect();
+    let relations: Vec<_> = objects.iter().copied().filter_map(Object::as_relation).collect();
+    let columns = objects.iter().filter(|object| object.class == pg_sys::RelationRelationId && object.column > 0);
+    columns
+        .filter(|column| !relations.contains(&column.id) && roots.iter().all(|root| root.id != column.id))
+        .for_each(|&column| refuse_adopted_column(column));
     // The guard also refuses the drop of a cold partition without its tiered table.
     let is_whole = |table| {
         !Table::is_cold_partition(table) || partition::parent(table).is_some_and(|parent| relations.contains(&parent))
@@ -53,6 +57,19 @@ pub fn prepare(statement: Tree) {
             continue;
         }
         table_changes::note(relation, Change::Dropped);
+    }
+}
+
+/// Other programs may use the columns of an adopted table, so none is dropped only because its type is.
+fn refuse_adopted_column(column: Object) {
+    if real_tables::is_real_table(column.id) && Table::foreign_table_of(column.id).is_some_and(Table::is_adopted) {
+        let (table, name) = (catalog::qualified_name(column.id), catalog::column_name(column.id, column.column));
+        Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: cannot drop column {name} of adopted table {table} implicitly"),
+            "Release the table with coldfront.release_iceberg_table(), or drop the column with ALTER TABLE.",
+        )
+        .raise();
     }
 }
 
