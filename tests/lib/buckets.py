@@ -78,7 +78,8 @@ class Store(Stub):
             self.fault = former
 
     def forward(self, request: Request) -> Response:
-        return forward(self.cloud.port, self._signed_now(request) if self.has_other_clocks else request)
+        is_signed_again = self.has_other_clocks and "Authorization" in request.headers
+        return forward(self.cloud.port, self._signed_now(request) if is_signed_again else request)
 
     def _respond(self, request: Request) -> Response:
         began = time.monotonic()

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 import psycopg
 from archive import Archiver
+from waiting import wait_until
 from write_clock import HOT_PERIODS, aging, check_division, tiering_call
 
 CUTOFF = "2021-01-01"
@@ -84,7 +85,9 @@ def make_cold(admin: psycopg.Connection, archiver: Archiver, tables: list[Table]
         archiver.call("run")
     for table in tables:
         if table.kind.tiering == "partitions":
-            assert admin.execute("SELECT to_regclass(%s)", [f"{table}_old"]).fetchone() == (None,), f"{table} was not archived"
+            # The archiver skips a table whose pass the server has begun.
+            is_gone = f"SELECT WHERE to_regclass('{table}_old') IS NULL"
+            wait_until(f"the archiving of {table}", lambda is_gone=is_gone: admin.execute(is_gone).rowcount)
         elif table.kind.hot_period:
             check_division(admin, str(table), table.kind.hot_period)
         elif table.kind.path and not table.kind.tiering:
