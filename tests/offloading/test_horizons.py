@@ -267,6 +267,31 @@ def test_a_disconnected_standby_is_not_mistaken_for_another(site, other):
         prompt.kill()
 
 
+@pytest.mark.slow
+def test_a_standby_is_noted_although_one_with_its_name_is_known(site):
+    with site.connect() as db:
+        db.execute("ALTER SYSTEM SET wal_keep_size = '1GB'")
+        db.execute("SELECT pg_reload_conf()")
+    late, prompt = site.backup("-R"), site.backup("-R")
+    reports = "SELECT count(replay_lsn) = %s FROM pg_stat_replication"
+    with started(prompt), site.connect() as db:
+        recovery.wait_for_replay(db, prompt)
+        wait_until("the report", lambda: db.execute(reports, [1]).fetchone()[0])
+        site.wait_days(0.01)
+        with started(late):
+            recovery.wait_for_replay(db, late)
+            has_caught_up = "SELECT min(replay_lsn) = max(replay_lsn) AND count(replay_lsn) = 2 FROM pg_stat_replication"
+            wait_until("the reports", lambda: db.execute(has_caught_up).fetchone()[0])
+            site.wait_days(0.01)
+        site.give_up_objects()
+        for _ in range(2):
+            recovery.wait_for_replay(db, prompt)
+            site.wait_days(10)
+        recovery.wait_for_replay(db, prompt)
+        site.expire(3)
+        assert site.has_first_objects()
+
+
 @pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("state", ["connected", "disconnected", "only a slot", "never seen by a run"])
 def test_a_standby_keeps_what_it_needs(site, state):

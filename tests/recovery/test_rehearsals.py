@@ -259,3 +259,18 @@ def test_a_backup_that_has_taken_over_gives_its_tables_plain_names(rest: Postgre
         db.execute(TAKE_OVER)
         db.execute("CREATE TABLE fresh (id int) USING iceberg")
         assert lake_name(db, "fresh") == "fresh"
+
+
+@pytest.mark.slow(keep=1)
+@pytest.mark.parametrize("is_undone", [False, True], ids=["committed", "rolled back"])
+def test_a_call_for_one_table_does_not_open_the_others_to_a_clone_s_session(rest: Postgres, is_undone: bool) -> None:
+    fill(rest, "t", "u", path="lake")
+    rest.stop()
+    with started(clone(rest, "clone")) as copy:
+        with copy.transaction(force_rollback=is_undone):
+            copy.execute("SELECT coldfront.take_over('public', 't', 'lake')")
+        for statement in "ALTER TABLE u DROP v", "DELETE FROM u":
+            fails(copy, statement, "55000")
+    with started(rest) as db:
+        change(db, "u", "INSERT INTO {} VALUES (0, 'later')")
+        assert differences(db, "u") == []

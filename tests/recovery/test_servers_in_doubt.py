@@ -147,3 +147,21 @@ def test_a_server_that_waits_for_a_call_still_makes_partitions(private_stack: St
         wait_until("the next partition", lambda: db.execute(is_made).fetchone()[0], 15)
         holds(db, "count(*) > 0 FROM coldfront.last_pass")
         assert recovery.iceberg_table(private_stack, "events").metadata_location == before
+
+
+def test_a_clone_becomes_independent_although_the_template_has_no_tables_left(private_stack: Stack) -> None:
+    server = private_stack.pg
+    restart(server)
+    with server.connect() as db:
+        fill(db)
+    copy_database(server, "green")
+    with server.connect(dbname="green", **PUBLIC) as green, server.connect() as db:
+        assert green.execute(INDEPENDENCE).fetchone() == (1,)
+        db.execute("SELECT coldfront.drop_iceberg_table('public', 't', true)")
+    server.stop()
+    staging = clone(server, "staging")
+    with started(staging) as db, staging.connect(dbname="green", **PUBLIC) as green:
+        assert db.execute(INDEPENDENCE).fetchone() == (0,)
+        green.execute(fails(green, INDEPENDENCE, "55000").diag.message_hint.split('"')[1])
+        assert green.execute(INDEPENDENCE).fetchone() == (1,)
+        mask(green)

@@ -121,8 +121,9 @@ def test_what_needs_the_conversion_names_it(db):
         "CREATE TRIGGER keep INSTEAD OF DELETE ON public.t FOR EACH ROW EXECUTE FUNCTION public.no()",
         'CREATE VIEW public.direct AS TABLE coldfront_base."public.t"',
         "CREATE TABLE public.history (former public.t[])",
+        "CREATE TYPE public.pair AS (former public.t, later public.t); CREATE TABLE public.history (change public.pair)",
     ],
-    ids=["rule", "index", "trigger", "dependent", "row_type"],
+    ids=["rule", "index", "trigger", "dependent", "row_type", "composite"],
 )
 def test_a_view_that_would_lose_something_stays_in_front_of_its_table(db, feature):
     unguarded(db, f'{feature}; GRANT SELECT, DELETE ON coldfront_base."public.t" TO app')

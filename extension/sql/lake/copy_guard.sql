@@ -20,6 +20,16 @@ BEGIN
 END
 $$;
 
+-- A session must not remember what it may change in such a transaction. take_over() can fail or be rolled back, and a
+-- call for one table ends the doubt only while it runs.
+CREATE OR REPLACE FUNCTION coldfront._changes_identity() RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN false
+                ELSE EXISTS (SELECT FROM pg_locks
+                              WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'
+                                AND relation = 'coldfront.server_identity'::regclass) END;
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._shares_writable_table() RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH others AS MATERIALIZED (SELECT o FROM coldfront._recorded_owners() AS o

@@ -96,7 +96,11 @@ CREATE OR REPLACE FUNCTION coldfront._reason_for_view(p_view regclass, p_source 
         (WITH RECURSIVE users (class, oid) AS (
              SELECT 'pg_type'::regclass::oid, reltype FROM pg_class WHERE oid = p_view
              UNION
-             SELECT classid, objid FROM users JOIN pg_depend ON (refclassid, refobjid) = (class, users.oid)
+             -- A composite type does not depend on its relation.
+             SELECT coalesce(t.tableoid, classid), coalesce(t.oid, objid)
+               FROM users JOIN pg_depend ON (refclassid, refobjid) = (class, users.oid)
+               LEFT JOIN pg_class AS c ON (c.tableoid, c.oid, c.relkind) = (classid, objid, 'c')
+               LEFT JOIN pg_type AS t ON t.oid = c.reltype
               WHERE classid = 'pg_type'::regclass OR (class, classid) = ('pg_type'::regclass, 'pg_class'::regclass))
          SELECT min(c.oid::regclass::text) || ' uses its row type'
            FROM users JOIN pg_class AS c ON (c.tableoid, c.oid) = (class, users.oid)

@@ -38,7 +38,8 @@ CREATE OR REPLACE FUNCTION coldfront._note_standbys() RETURNS void
     UPDATE coldfront.offload_bucket SET standbys = coldfront._standby_positions(standbys)
      WHERE url IN (
          SELECT url FROM coldfront.offload_bucket
-          WHERE EXISTS (
+          -- A further standby may have the name of a known one.
+          WHERE jsonb_array_length(coldfront._standby_positions(standbys)) > jsonb_array_length(standbys) OR EXISTS (
               SELECT FROM jsonb_to_recordset(coldfront._standby_positions(standbys))
                           AS n (name text, lsn pg_lsn, seen_at timestamptz)
                WHERE n.seen_at = now() AND NOT EXISTS (

@@ -192,8 +192,10 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot make this template copy independent yet, because %',
             coldfront._why_maybe_copy()
             USING ERRCODE = '55000',
-                  HINT = format('If this server is a clone, make the call in database %I first. Only if it replaces '
-                                'the other one, first run SELECT coldfront.take_over() here.',
+                  HINT = format('If this server is a clone, make the call in database %I first. If that has no '
+                                'Iceberg tables, run "UPDATE coldfront.server_identity SET template = NULL" here as '
+                                'a superuser instead. Only if this server replaces the other one, first run '
+                                'SELECT coldfront.take_over() here.',
                                 coldfront._template_database());
     END IF;
     -- On a server that has moved, the new tables could not be written otherwise.

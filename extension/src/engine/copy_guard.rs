@@ -66,10 +66,13 @@ pub fn require_writer(table: &TableRef) -> Result<()> {
     run("SELECT coldfront._require_writer($1, $2)", &[table.to_string().into(), owner.id.clone().into()])?;
     // A standby may turn out to be a copy when it is promoted.
     if owner.id.is_some() && !xact::is_on_standby() {
-        if run("SELECT WHERE coldfront._is_predecessor($1)", &[owner.id.clone().into()])? {
+        let is_known = PREDECESSORS.with_borrow(|known| owner.id.as_ref().is_some_and(|id| known.contains(id)));
+        if !is_known && run("SELECT WHERE coldfront._is_predecessor($1)", &[owner.id.clone().into()])? {
             PREDECESSORS.with_borrow_mut(|known| known.extend(owner.id.clone()));
         }
-        ACCEPTED.with_borrow_mut(|accepted| accepted.push(owner));
+        if !run("SELECT WHERE coldfront._changes_identity()", &[])? {
+            ACCEPTED.with_borrow_mut(|accepted| accepted.push(owner));
+        }
     }
     Ok(())
 }
