@@ -13,17 +13,23 @@ CREATE OR REPLACE FUNCTION coldfront._separate_copies(p_ref text, p_uuid text DE
     RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_uuid text := coalesce(p_uuid, (SELECT table_uuid FROM coldfront.tiered_views WHERE iceberg_table = p_ref));
+    v_uuid  text := coalesce(p_uuid, (SELECT table_uuid FROM coldfront.tiered_views WHERE iceberg_table = p_ref));
     -- A background worker has other work, such as drains, and asks again later.
-    v_wait integer := (SELECT CASE backend_type WHEN 'client backend' THEN 60 ELSE 5 END
-                         FROM pg_stat_activity WHERE pid = pg_backend_pid());
-    v      record;
+    v_wait  integer := (SELECT CASE backend_type WHEN 'client backend' THEN 60 ELSE 5 END
+                          FROM pg_stat_activity WHERE pid = pg_backend_pid());
+    v       record;
+    v_began timestamptz := clock_timestamp();
 BEGIN
-    SELECT * INTO v
-      FROM coldfront._ask_copies(jsonb_build_object('table', p_ref, 'uuid', v_uuid, 'bucket', p_bucket,
-                                                    'owner', coldfront._owner_id())::text,
-                                 coalesce(v_wait, 60));
-    IF FOUND THEN
+    -- The copying also gives way to the maintenance of that database, which is soon over.
+    FOR v_attempt IN 1 .. 5 LOOP
+        SELECT * INTO v
+          FROM coldfront._ask_copies(jsonb_build_object('table', p_ref, 'uuid', v_uuid, 'bucket', p_bucket,
+                                                        'owner', coldfront._owner_id())::text,
+                                     coalesce(v_wait, 60));
+        EXIT WHEN NOT FOUND OR v.cause NOT LIKE 'it is in use%'
+                  OR clock_timestamp() - v_began > make_interval(secs => coalesce(v_wait, 60));
+    END LOOP;
+    IF v.database IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: the files of % stay until database % has its own: %',
             p_ref, quote_ident(v.database), regexp_replace(v.cause, '^coldfront: |\s+$', '', 'g')
             USING ERRCODE = '55000',
