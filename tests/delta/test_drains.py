@@ -288,9 +288,9 @@ def test_metrics_report_undrained_rows_and_drains(own_stack, db, t, setting):
         holder.execute(f"BEGIN; UPDATE {t} SET v = 'y' WHERE id = 1")
         setting("coldfront.drain_ms", "200")
         found = waits_for(rows=10, holders=1)
-        assert found["bytes"] > 300 and 0 < time.time() - found["oldest_timestamp_seconds"] < 3600 and found["drains"] == 0
-    found = waits_for(rows=0, drains=1)
-    assert (found["bytes"], found["holders"], found["oldest_timestamp_seconds"]) == (0, 0, 0) and found["drain_seconds"] > 0
+        assert found["bytes"] > 300 and 0 < time.time() - found["oldest_timestamp_seconds"] < 3600 and found["drains_total"] == 0
+    found = waits_for(rows=0, drains_total=1)
+    assert (found["bytes"], found["holders"], found["oldest_timestamp_seconds"]) == (0, 0, 0) and found["drain_seconds_total"] > 0
     drop(own_stack, *t.split("."))
     wait_until("the removal of the series", lambda: not shown())
     with own_stack.connect() as again:
