@@ -336,7 +336,8 @@ def test_a_restore_that_cannot_rename_the_dropped_tables() -> None:
 
 
 # The SQL functions that print a command, and the tests that run it.
-SUBJECTS = ["recovery/*", "lake/co*", "lake/run_marks", "lake/*_owner", "lake/relocation", "lake/warehouse_log", "maintenance/erasure"]
+SUBJECTS = ["recovery/*", "lake/co*", "lake/run_marks", "lake/*_owner", "lake/warehouse_log", "maintenance/erasure"]
+SUBJECTS += ["dumps/*", "lake/damaged_files", "lake/dropped_tables", "table/way_out"]
 SUBJECTS += ["table/time_travel_grants", *(f"monitoring/check_{part}" for part in ("commits", "copies", "files", "warehouse"))]
 COMMAND = re.compile(
     r"(SELECT|CALL|[Cc]all|with) coldfront\.(?!check\()[a-z]\w+\(|coldfront-(archiver|compactor) \w"
@@ -385,6 +386,7 @@ RUN_BY = {
     "_warn_of_incomplete_dump": "test_the_hints_of_dumps_and_restores",
     "_warn_of_live_owner": "test_take_over_warns_of_a_running_owner_and_can_be_undone",
     "_way_out": "test_every_route_leads_out_of_a_loss",
+    "make_independent": "test_a_template_copy_does_not_turn_a_moved_server_into_a_clone",
     "relocate_warehouse": "test_a_relocation_needs_the_files_back",
     "undrop_table": "test_a_restored_backup_purges_and_restores_dropped_tables",
 }
