@@ -459,6 +459,7 @@ def test_the_domain_of_a_list_key_is_checked_as_the_owner(bare, schema, db, supe
     superuser.execute(f"""CREATE TABLE regions AS SELECT 'b' AS r;
                           UPDATE coldfront.partition_config SET sub_partition_source = '{schema}.regions.r'""")
     Archiver(bare, tmp_path).run(f"{schema}.t")
+    assert "sub_partition_source" in fails(db, TIER, "42501").diag.message_primary
     assert db.execute("INSERT INTO t VALUES ('b', now())").rowcount == 1
     superuser.execute(f"INSERT INTO regions VALUES ('c'); REVOKE CREATE ON SCHEMA {schema} FROM app")
     Archiver(bare, tmp_path).run(f"{schema}.t")
