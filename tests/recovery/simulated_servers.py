@@ -20,7 +20,7 @@ FILES = """lake/original lake/server_identity lake/succession lake/run_marks lak
     lake/unaccounted_commits offload/inheritance offload/publication offload/horizon monitoring/check_copies monitoring/check_buckets"""
 OTHERS = """take_over take_over_dropped_tables make_independent _make_independent _is_own_table _upkeep_tasks _check_found_table _error_of
     _owner_id _entry_policy _offload_obstacle _registered _kind _view_of _lake_is_embedded _can_list _identify _with_position _unix_ms _published_names
-    _end_succession _original_database _neighbor_of"""
+    _end_succession _original_database _template_database _note_template _neighbor_of"""
 STUBS = {
     "_server_id": "SELECT current_setting('model.timeline') || '/' || last_value FROM coldfront.stamp",
     "_renew_directory_stamp": "SELECT setval('coldfront.stamp', nextval('model.stamps'))",

@@ -486,7 +486,7 @@ NEEDS = {
         ("_doubts_succession", "coldfront._has_original()", "false"),
         ("_record_identity", "(c.server, c.originals)", "(c.server, i.originals)"),
     ],
-    "rest promotion failover": [("_end_succession", "coldfront._original_database() IS NULL", "true")],
+    "rest promotion failover": [("_end_succession", "coldfront._template_database() IS NULL", "true")],
     "rest clone copy stop wait": [("_defers_to_original", "coldfront._has_moved()", "coldfront._has_moved() AND coldfront._is_new_run()")],
     "rest clone copy stop start start wait": [("_compare_marks", "NOT m.value ? 'moved'", "true")],
     "rest twin copy start start wait": [

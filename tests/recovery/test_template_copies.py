@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 PURGE = "SELECT coldfront.drop_iceberg_table('public', 't', true)"
 INDEX = "SELECT prunes, clusters, rows_unassigned FROM coldfront.vector_indexes()"
 # Unlike take_over(), these tell no other database, as release 0.6.0 did not.
-SILENT_TAKE_OVER = """SELECT coldfront._take_files(iceberg_table) FROM coldfront.tiered_views WHERE table_name = '{0}';
+SILENT_TAKE_OVER = """SELECT coldfront._take_files(iceberg_table, NULL) FROM coldfront.tiered_views WHERE table_name = '{0}';
     SELECT coldfront._note_token(iceberg_table), coldfront._give_token(iceberg_table) FROM coldfront.tiered_views WHERE table_name = '{0}'"""
 
 
