@@ -295,6 +295,26 @@ def test_no_database_of_a_rehearsal_publishes_once_one_is_independent(keyed_site
 
 
 @pytest.mark.slow
+def test_a_template_copy_that_has_its_own_files_does_not_stop_a_successor_s_publications(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+    with recovery.followed_by_failover(keyed_site), keyed_site.connect() as db:
+        create_files(db, "facts", files=1)
+        offload(db, bucket, more=HOURLY)
+        db.close()
+        with keyed_site.connect(dbname="postgres") as admin:
+            admin.execute(f"CREATE DATABASE staging TEMPLATE {keyed_site.pg.dbname}")
+        with keyed_site.connect(dbname="staging", options="-csearch_path=public") as copy:
+            assert copy.execute("SELECT coldfront.make_independent()").fetchone() == (1,)
+    with keyed_site.connect() as db, keyed_site.connect(dbname="staging", options="-csearch_path=public") as copy:
+        has_marked = "SELECT FROM coldfront.server_identity WHERE has_marked AND server = coldfront._server_id()"
+        wait_until("the mark", lambda: db.execute(has_marked).rowcount)
+        copy.execute("SELECT coldfront.make_independent()")
+        change(db, "facts", "UPDATE {} SET v = 'new'")
+        assert [message for message in offload(db, bucket, more=HOURLY) if "another server" in message] == []
+        wait_until("the new rows", lambda: is_published(bucket_store, db, "facts"), 60)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["failover", "crash"])
 def test_a_successor_goes_on_publishing(keyed_site, bucket_store, event):
     bucket = bucket_store.new_bucket()

@@ -5,17 +5,13 @@ from __future__ import annotations
 import psycopg
 import pytest
 import recovery
-from buckets import create_files, offload
 from every_table import CALL
 from probe import fails
 from stack import Stack, wait_until
-from stored import change
-from test_publishing import HOURLY, is_published
 from test_successors import INDEPENDENCE, SETTINGS, fill, holds, mask
 from warehouse import clone, findings, started
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.slow]
-SITE_SETTINGS = {"coldfront.maintenance_naptime": "1s", "coldfront.mark_interval": "2s"}
 PUBLIC = {"options": "-csearch_path=public"}
 
 
@@ -45,23 +41,6 @@ def test_a_template_copy_that_has_its_own_files_does_not_end_a_real_failover(pri
         copy.execute(INDEPENDENCE)
         mask(db)
         db.execute("ALTER TABLE t ADD c int")
-
-
-def test_a_template_copy_that_has_its_own_files_does_not_stop_a_successor_s_publications(keyed_site, bucket_store) -> None:
-    bucket = bucket_store.new_bucket()
-    with recovery.followed_by_failover(keyed_site), keyed_site.connect() as db:
-        create_files(db, "facts", files=1)
-        offload(db, bucket, more=HOURLY)
-        db.close()
-        copy_database(keyed_site.pg)
-        with keyed_site.connect(dbname="staging", **PUBLIC) as copy:
-            assert copy.execute(INDEPENDENCE).fetchone() == (1,)
-    with keyed_site.connect() as db, keyed_site.connect(dbname="staging", **PUBLIC) as copy:
-        holds(db, "has_marked AND server = coldfront._server_id() FROM coldfront.server_identity")
-        copy.execute(INDEPENDENCE)
-        change(db, "facts", "UPDATE {} SET v = 'new'")
-        assert [message for message in offload(db, bucket, more=HOURLY) if "another server" in message] == []
-        wait_until("the new rows", lambda: is_published(bucket_store, db, "facts"), 60)
 
 
 def test_a_template_copy_does_not_turn_a_moved_server_into_a_clone(private_stack: Stack) -> None:
