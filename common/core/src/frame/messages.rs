@@ -247,7 +247,7 @@ pub struct Query {
     /// The first `Fetch` waits for all rows, so that no error can follow a row. They spill to disk if necessary.
     #[serde(default)]
     pub is_spooled: bool,
-    /// Without a weight, the query does not pass through the engine's queue. Earlier releases send none.
+    /// Without a weight, the query does not pass through the engine's queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<Weight>,
     /// Tables for which the engine records the snapshot that this query reads as the newest; [`Stats::served`] returns it.
