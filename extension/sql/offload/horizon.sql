@@ -39,7 +39,13 @@ CREATE OR REPLACE FUNCTION coldfront._note_standbys() RETURNS void
      WHERE url IN (
          SELECT url FROM coldfront.offload_bucket
           -- A further standby may have the name of a known one.
-          WHERE jsonb_array_length(coldfront._standby_positions(standbys)) > jsonb_array_length(standbys) OR EXISTS (
+          WHERE EXISTS (
+              SELECT FROM jsonb_to_recordset(coldfront._standby_positions(standbys))
+                          AS n (name text, seen_at timestamptz)
+               WHERE n.seen_at IS NOT NULL GROUP BY n.name
+              HAVING count(*) > (SELECT count(*) FROM jsonb_to_recordset(standbys) AS f (name text, seen_at timestamptz)
+                                  WHERE f.name = n.name AND f.seen_at IS NOT NULL))
+             OR EXISTS (
               SELECT FROM jsonb_to_recordset(coldfront._standby_positions(standbys))
                           AS n (name text, lsn pg_lsn, seen_at timestamptz)
                WHERE n.seen_at = now() AND NOT EXISTS (
