@@ -38,18 +38,19 @@ CREATE OR REPLACE FUNCTION coldfront._note_standbys() RETURNS void
     UPDATE coldfront.offload_bucket SET standbys = coldfront._standby_positions(standbys)
      WHERE url IN (
          SELECT url FROM coldfront.offload_bucket
-          -- A further standby may have the name of a known one.
           WHERE EXISTS (
-              SELECT FROM jsonb_to_recordset(coldfront._standby_positions(standbys))
-                          AS n (name text, seen_at timestamptz)
-               WHERE n.seen_at IS NOT NULL GROUP BY n.name
-              HAVING count(*) > (SELECT count(*) FROM jsonb_to_recordset(standbys) AS f (name text, seen_at timestamptz)
-                                  WHERE f.name = n.name AND f.seen_at IS NOT NULL))
-             OR EXISTS (
-              SELECT FROM jsonb_to_recordset(coldfront._standby_positions(standbys))
-                          AS n (name text, lsn pg_lsn, seen_at timestamptz)
+              WITH present AS (
+                  SELECT * FROM jsonb_to_recordset(coldfront._standby_positions(standbys))
+                                AS n (name text, lsn pg_lsn, seen_at timestamptz)),
+              recorded AS (
+                  SELECT * FROM jsonb_to_recordset(standbys) AS f (name text, lsn pg_lsn, seen_at timestamptz))
+              -- A further standby may have the name of a known one.
+              SELECT FROM present AS n GROUP BY n.name
+              HAVING count(n.seen_at) > (SELECT count(f.seen_at) FROM recorded AS f WHERE f.name = n.name)
+              UNION ALL
+              SELECT FROM present AS n
                WHERE n.seen_at = now() AND NOT EXISTS (
-                   SELECT FROM jsonb_to_recordset(standbys) AS f (name text, lsn pg_lsn, seen_at timestamptz)
+                   SELECT FROM recorded AS f
                     WHERE f.name = n.name AND f.lsn <= n.lsn AND now() - f.seen_at BETWEEN '0' AND '1 day'))
             FOR NO KEY UPDATE SKIP LOCKED);
 $$;
