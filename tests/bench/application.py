@@ -20,22 +20,20 @@ examples:
 from __future__ import annotations
 
 import argparse
-import hashlib
-import inspect
 import os
-import shutil
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import geometric_mean, median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from cold_indexes import PREWARM  # noqa: E402
-from stack import LOCAL, Postgres  # noqa: E402
+from saved_cluster import load_or_restore  # noqa: E402
+from stack import LOCAL  # noqa: E402
 from stamp import write_results  # noqa: E402
 from workload import BASELINES, ROWS_MIN, STATEMENTS, Comparison, Result, Shop, Statement  # noqa: E402
 from workload.tables import TABLES  # noqa: E402
@@ -50,25 +48,8 @@ ROUNDS_MAX = 10
 
 @contextmanager
 def open_shop(options: argparse.Namespace) -> Iterator[Shop]:
-    """A run changes its tables, so --keep saves a copy of the loaded cluster. The lake has absolute paths, so the copy is put back to be used."""
     directory = LOCAL / "bench" / ("-".join(["application", str(options.rows), *options.on]) if options.keep else f"run-{os.getpid()}")
-    # A copy expires with the week, before the cutoff can advance.
-    recipe = Path(inspect.getfile(Shop)).read_text() + Postgres.extension_script() + time.strftime("%G%V")
-    saved = directory.with_suffix(f".{hashlib.sha256(recipe.encode()).hexdigest()[:8]}")
-    print(f"preparing the tables in {directory}", flush=True)
-    if Shop(directory, options.rows).pg.daemon.process() is not None:
-        sys.exit(f"another server is running in {directory}")
-    shutil.rmtree(directory)
-    if saved.exists():
-        subprocess.run(["cp", "-a", saved, directory], check=True)
-    else:
-        with Shop(directory, options.rows, options.on, keep=True):
-            pass
-        if options.keep:
-            for outdated in directory.parent.glob(f"{directory.name}.*"):
-                shutil.rmtree(outdated)
-            subprocess.run(["cp", "-a", directory, directory.with_suffix(".part")], check=True)
-            directory.with_suffix(".part").rename(saved)
+    load_or_restore(partial(Shop, directory, options.rows, options.on), options.keep)
     # The first commits would otherwise wait for the loaded files to reach the disk.
     os.sync()
     settings = {"fsync": "on", "coldfront.auto_maintenance": "on", **dict(setting.split("=", 1) for setting in options.set)}
