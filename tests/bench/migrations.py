@@ -4,7 +4,8 @@
 
 The wait is the longest transaction of a writer during a migration and in the second after it. The space is the largest growth
 of the data directory in that time, with temporary files. It omits the WAL. The migrations build on each other, so a
-selection must include what its statements need.
+selection must include what its statements need. The statements of one migration are one transaction. FEW(n) stands for the nth
+range of cold rows that is one row short of coldfront.bulk_rows, the largest that goes through PostgreSQL. That needs 100,000 rows.
 """
 
 from __future__ import annotations
@@ -70,7 +71,22 @@ MIGRATIONS = [
     "UPDATE @ SET comment = 'filled' WHERE id <= (SELECT max(id) / 2 FROM @)",
     "DO $$ BEGIN FOR b IN 1..ROWS / 2 BY 20000 LOOP UPDATE @ SET code = 'x' WHERE id BETWEEN b AND b + 19999; COMMIT; END LOOP; END $$",
     "DELETE FROM @ WHERE id <= (SELECT max(id) / 10 FROM @)",
+    "UPDATE @ SET code = 'y' WHERE FEW(0)",
+    "ALTER TABLE @ ADD plan text; UPDATE @ SET plan = 'a' WHERE FEW(1); UPDATE @ SET plan = 'b' WHERE FEW(1)",
+    "ALTER TABLE @ ADD region text; UPDATE @ SET region = 'eu'; ALTER TABLE @ ALTER region SET DEFAULT 'eu', ALTER region SET NOT NULL",
+    "ALTER TABLE @ ADD deleted boolean NOT NULL DEFAULT false; CREATE UNIQUE INDEX @_live ON @ (note) WHERE NOT deleted",
+    "ALTER TABLE @ ADD origin text; UPDATE @ SET origin = 'a' WHERE FEW(2); UPDATE @ SET origin = 'b' WHERE FEW(2)",
+    "ALTER TABLE @ ADD old_note text; UPDATE @ SET old_note = note, note = upper(note) WHERE FEW(3); UPDATE @ SET note = concat(note, '.') WHERE FEW(3)",
+    "ALTER TABLE @ ADD batch int; CREATE TEMP TABLE moved AS SELECT * FROM @ WHERE FEW(4); DELETE FROM @ WHERE FEW(4); INSERT INTO @ TABLE moved",
 ]
+
+
+def expand(statement: str, table: str, rows: int, bulk_rows: int) -> str:
+    def few(found: re.Match) -> str:
+        first = rows // 5 + int(found[1]) * bulk_rows
+        return f"id BETWEEN {first} AND {first + bulk_rows - 2}"
+
+    return re.sub(r"FEW\((\d)\)", few, statement).replace("@", table).replace("ROWS", str(rows))
 
 
 def unnamed_files(bare: Bare) -> Iterator[Path]:
@@ -114,7 +130,8 @@ def measure(bare: Bare, table: str, rows: int, statement: str) -> tuple[float, i
             thread.start()
         try:
             db.execute("SET TimeZone = 'UTC'")
-            db.execute(statement.replace("@", table).replace("ROWS", str(rows)))
+            (bulk_rows,) = db.execute("SHOW coldfront.bulk_rows").fetchone()
+            db.execute(expand(statement, table, rows, int(bulk_rows)))
             time.sleep(1)
             assert threads[0].is_alive(), "the writer has failed"
         finally:
