@@ -7,7 +7,7 @@ SHELL := /bin/bash
 .PHONY: qualify qualify-report qualify-save release release-data
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys rows indexes rollups idle scale,$(WHAT))
-BENCH = .local/venv/bin/python tests/bench/$(if $(filter sessions,$(WHAT)),many_sessions.py,$(if $(filter everyday application plans searches migrations,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))))
+BENCH = .local/venv/bin/python tests/bench/$(if $(filter sessions,$(WHAT)),many_sessions.py,$(if $(filter everyday application shapes plans searches migrations,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))))
 INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py
 # Only the command line selects a topic or a version, so that a variable in the environment cannot shorten a full run.
 TOPIC =
@@ -20,7 +20,7 @@ CASES = $(if $(TOPIC)$(ALL),not long,$(if $(REST),not long and not quick,quick))
 TOPIC_PATHS = $(if $(TOPIC),$$(python3 tests/lib/topics.py $(TOPIC)),tests)
 OTHER_VERSION = $(filter-out 18,$(VERSION))
 ON_VERSION = $(if $(OTHER_VERSION),COLDFRONT_PG_HOME=$$(ops/dev/other-version.sh $(VERSION)) && export COLDFRONT_PG_HOME &&)
-# The options of the benchmarks everyday, application, plans and searches; OPTIONS=--help lists them.
+# The options of the benchmarks everyday, application, shapes, plans and searches; OPTIONS=--help lists them.
 OPTIONS =
 # The driver of the suites gets the variables of the command line. Under `make -n`, it prints its commands.
 DRY_RUN = $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)

@@ -88,7 +88,7 @@ class Client:
     def run(self, statement: Statement, values: dict[str, object], explain: bool = False) -> Run:
         run = Run()
         for step in (with_keys(step, self.layout) for step in statement.steps):
-            is_control = step.startswith(("BEGIN", "COMMIT", "SAVEPOINT", "RELEASE"))
+            is_control = step.startswith(("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "FETCH", "CLOSE"))
             if explain and not is_control:
                 run.plans.append(self.explain(step, values))
             how = "text" if is_control else statement.send
