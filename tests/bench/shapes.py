@@ -7,8 +7,8 @@ wrong answer or an error. tests/README.md defines the figures.
 
 examples:
   make bench WHAT=shapes                                all cases on 300,000 and 3 million rows, which takes hours
-  shapes.py --keep --sample 0                           only load the tables, and run the few cases that every sample has
-  shapes.py --keep --sample 100 --seed 2                100 more cases, which is enough for every figure
+  shapes.py --keep --sample 0                           load the tables, and run only the cases that every sample has
+  shapes.py --keep --sample 40 --seed 2                 40 more cases, which gives every figure
   shapes.py --rows 20000 --runs 1 --kinds rows,iceberg  compare all answers quickly
   shapes.py --keep --rows 300000 --wrappers page,fdw --statements keyset,pages --explain all
   shapes.py --list --families quotients                 the cases, with their SQL

@@ -56,6 +56,16 @@ class Timing:
     is_canceled: bool = False
     fault: str | None = None
     plans: list[str] = field(default_factory=list)
+    # For each run, the processor time of the backends and the engine, and that of the processes that exited during it.
+    own_ms: list[float] = field(default_factory=list)
+    exited_ms: list[float] = field(default_factory=list)
+
+    def add(self, wall_ms: float, own_ms: float, exited_ms: float) -> None:
+        """Parallel workers exit in every run, and background workers in a few, so the median leaves only the former."""
+        self.runs["wall"].append(wall_ms)
+        self.own_ms.append(own_ms)
+        self.exited_ms.append(exited_ms)
+        self.runs["processor"] = [ms + median_low(self.exited_ms) for ms in self.own_ms]
 
     def ms(self, clock: str) -> float:
         runs = self.runs[clock]
@@ -179,6 +189,7 @@ class Timer:
                 session = opened.enter_context(self.connect(layout, user=user, application_name=f"timed {layout}"))
                 session.execute(f"SET statement_timeout = {math.ceil(self.limits.timeout_ms)}")
                 self.clients[layout] = Client(session, layout)
+                self.find_backends(layout)
             yield
             for layout, owner in self.owners.items():
                 for statement in [f"DROP SCHEMA {layout}_wrapped, {layout}_remote CASCADE", *wrapper.undo(self.suite)]:
@@ -195,10 +206,10 @@ class Timer:
         for statement in script.objects:
             owner.execute(self.named(statement, layout).format(query=query, columns=columns, body=body, types=", ".join(types)))
 
-    def find_processes(self) -> None:
-        """postgres_fdw has a second backend, and connects again after an error."""
-        for layout, owner in self.owners.items():
-            self.backends[layout] = [pid for (pid,) in owner.execute("SELECT pid FROM pg_stat_activity WHERE application_name = %s", [f"timed {layout}"])]
+    def find_backends(self, layout: str) -> None:
+        """postgres_fdw starts a second backend in a case's first run, if it has none."""
+        found = self.owners[layout].execute("SELECT pid FROM pg_stat_activity WHERE application_name = %s", [f"timed {layout}"])
+        self.backends[layout] = [pid for (pid,) in found]
 
     def read_clocks(self, layout: str) -> dict[int, float]:
         """Parallel workers have exited, so their time is that of the postmaster's children, in ticks."""
@@ -218,8 +229,11 @@ class Timer:
             if is_timed and explains:
                 timing.plans = run.plans
             elif is_timed:
-                timing.runs["processor"].append(sum(ms - before.get(pid, ms) for pid, ms in self.read_clocks(layout).items()))
-                timing.runs["wall"].append(run.seconds * 1000)
+                if not timing.runs["wall"]:
+                    self.find_backends(layout)
+                used = {pid: ms - before.get(pid, 0) for pid, ms in self.read_clocks(layout).items()}
+                exited_ms = used.pop(self.postmaster.pid)
+                timing.add(run.seconds * 1000, sum(used.values()), exited_ms)
             whole = Run(0, whole.tags + run.tags, whole.answers + run.answers, run.sqlstate, run.error)
             if run.error:
                 break
@@ -265,8 +279,6 @@ class Timer:
         for turn in range(BATCHES if is_batched else self.limits.runs):
             if turn and not script.has_fixed_parameters:
                 values = self.next_parameters(source, turn)
-            if turn < 2:
-                self.find_processes()
             self.take_turn(case, script, self.steps(source, script, has_checksums=turn == (BATCHES - 1 if is_batched else 0)), values, timings)
             if any(timing.fault or timing.is_canceled for timing in timings.values()) or (not is_batched and self.has_had_enough(timings, turn + 1)):
                 break
