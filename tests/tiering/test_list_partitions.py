@@ -396,3 +396,6 @@ def test_a_parallel_restore_loads_a_partition_that_has_cold_rows_too(bare, bound
         bare.pg.tool("pg_dump", "-d", db.info.dsn, "--format=custom", f"--file={dump}")
         bare.pg.tool("pg_restore", "-d", restored.info.dsn, "--jobs=2", dump)
         assert restored.execute("SELECT id FROM t ORDER BY id").fetchall() == [(1,), (2,), (3,)]
+        # A session that has run a dump keeps its settings, but is no restore.
+        restored.execute("SET check_function_bodies = false; SET xmloption = content; SET row_security = off; SET search_path = ''")
+        fails(restored, "TRUNCATE TABLE ONLY public.t_rest;", "0A000", "55000")

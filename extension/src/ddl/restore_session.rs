@@ -1,11 +1,15 @@
 //! Recognizes a session that is restoring a dump.
 
-use std::cell::Cell;
+use std::{
+    cell::Cell,
+    ffi::{CStr, c_char},
+};
 
 use pgrx::{pg_guard, pg_sys};
 
+use super::syntax;
 use crate::{
-    pg::{catalog, config, locks, privilege},
+    pg::{catalog, config, handles::OpenRel, locks, privilege, tree::Tree},
     table,
 };
 
@@ -34,6 +38,24 @@ pub fn is_restoring_as_any_role() -> bool {
 #[pg_guard]
 pub extern "C-unwind" fn loads_rows() -> bool {
     is_restoring_as_any_role()
+}
+
+/// Whether a statement is the TRUNCATE with which a parallel restore begins to load a table that it has just created. It may
+/// have loaded the cold rows already, which must stay.
+///
+/// A session that has run a dump with `\i` has the same settings, but psql sends nothing after the semicolon.
+pub fn prepares_load(statement: Tree, client_text: Option<*const c_char>) -> bool {
+    let Some((truncate, text)) = statement.downcast::<pg_sys::TruncateStmt>().zip(client_text) else { return false };
+    // SAFETY: the text of a statement is a C string.
+    let text = unsafe { CStr::from_ptr(text) }.to_bytes();
+    let is_new = |range| {
+        let table = syntax::resolve(range);
+        catalog::relation_kind(table) == b'r' && OpenRel::briefly(table, pg_sys::AccessShareLock).get().blocks() == 0
+    };
+    text.starts_with(b"TRUNCATE TABLE ONLY ")
+        && text.ends_with(b";\n\n")
+        && is_restoring_as_any_role()
+        && truncate.relations().exactly().is_some_and(|[only]| is_new(only))
 }
 
 /// Keeps the archiver away from restored tables until this session ends.

@@ -50,7 +50,9 @@ pub fn redirect(plan: &mut Plan) {
     if config::is_binary_upgrade() || (table::is_loading_dump() && may_come_from_dump(statement)) {
         return;
     }
-    refuse_leaving_cold_rows(statement);
+    if !restore_session::prepares_load(statement, plan.client_text) {
+        refuse_leaving_cold_rows(statement);
+    }
     match statement.tag() {
         Tag::T_CreateStmt => {
             let create = statement.expect_kind::<pg_sys::CreateStmt>();
@@ -144,13 +146,6 @@ fn refuse_leaving_cold_rows(statement: Tree) {
             .collect(),
         _ => return,
     };
-    // A parallel restore truncates each new partition before it loads it, and may have loaded the cold rows already.
-    if statement.tag() == Tag::T_TruncateStmt
-        && ranges.iter().all(|range| !range.inh())
-        && restore_session::is_restoring_as_any_role()
-    {
-        return;
-    }
     let tables: Vec<_> = ranges.iter().copied().map(syntax::resolve).collect();
     archived_names::refuse(&ranges, &tables, statement.tag() == Tag::T_DropStmt);
     // Release 0.6.0 accepted a list partition without a range level.
