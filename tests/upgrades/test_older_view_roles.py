@@ -56,8 +56,10 @@ def test_the_code_of_one_owner_stops_neither_the_other_conversions_nor_the_drain
 def test_a_role_that_could_not_read_the_view_cannot_read_its_table(db, feature, privilege):
     role = new_role(db)
     unguarded(db, f"{feature}; GRANT {privilege} ON {BASE} TO {role}; GRANT SELECT ON {BASE} TO app")
-    db.execute(f"{CONVERT}; SET ROLE {role}")
-    fails(db, "SELECT v FROM t_table", "42501")
+    db.execute(CONVERT)
+    [(table,)] = db.execute("SELECT oid::regclass::text FROM pg_class WHERE relname = 't_table'")
+    db.execute(f"SET ROLE {role}")
+    fails(db, f"SELECT v FROM {table}", "42501")
     db.execute("SET ROLE app; TABLE t")
 
 
@@ -65,6 +67,19 @@ def test_a_column_privilege_does_not_bypass_a_rule(db):
     unguarded(db, f"CREATE RULE keep AS ON UPDATE TO public.t DO INSTEAD NOTHING; GRANT UPDATE (v) ON {BASE} TO app")
     db.execute(f"{CONVERT}; SET ROLE app")
     fails(db, "UPDATE t_table SET v = 'x'", "42501")
+
+
+def test_the_users_of_a_view_with_security_invoker_cannot_bypass_its_rule(db):
+    db.execute("ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO PUBLIC")
+    rule = "CREATE RULE keep AS ON DELETE TO public.t DO INSTEAD NOTHING"
+    unguarded(db, f"ALTER VIEW public.t SET (security_invoker); {rule}; GRANT ALL ON {BASE} TO app")
+    rows = db.execute("SELECT FROM t").rowcount
+    db.execute(f"{CONVERT}; SET ROLE app")
+    fails(db, "DELETE FROM t_private.t_table", "42501")
+    db.execute("DELETE FROM t; INSERT INTO t (v) VALUES ('after')")
+    assert db.execute("SELECT FROM t").rowcount == rows + 1
+    db.execute("RESET ROLE; SELECT coldfront.drain('t_private.t_table')")
+    assert db.execute("SELECT * FROM coldfront.check() WHERE severity = 'error'").fetchall() == []
 
 
 def test_the_writers_of_a_view_with_a_rule_still_get_numbers(db):
@@ -84,7 +99,7 @@ def test_a_comment_does_not_make_an_identity_of_any_type(db):
     assert db.execute("INSERT INTO u DEFAULT VALUES RETURNING id").fetchone() == ("1",)
 
 
-@pytest.mark.parametrize("taken, name", [('CREATE TABLE "public.t" ()', "t_table"), ("CREATE TYPE t_table AS ENUM ()", "t_table1")])
+@pytest.mark.parametrize("taken, name", [('CREATE TABLE "public.t" ()', "t_private.t_table"), ("CREATE TYPE t_table AS ENUM ()", "t_private.t_table1")])
 def test_the_names_of_another_role_do_not_prevent_the_conversion(db, taken, name):
     unguarded(db, "ALTER VIEW public.t SET (security_invoker)")
     db.execute(f"SET ROLE {new_role(db)}; {taken}; RESET ROLE; {CONVERT}")

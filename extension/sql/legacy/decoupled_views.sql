@@ -121,13 +121,47 @@ CREATE OR REPLACE FUNCTION coldfront._reason_for_view(p_view regclass, p_source 
                                WHERE conrelid = p_source AND contype IN ('c', 'n', 't'))));
 $$;
 
--- Registers the base table of a view in its place, under a new name in the same schema. The view stays as it is.
+-- The users of a view with security_invoker need their privileges on its table, so only a schema that they cannot use
+-- keeps them from bypassing the view's rules and triggers. This moves the registered table to such a schema.
+CREATE OR REPLACE FUNCTION coldfront._move_to_private_schema(p_table regclass, p_name name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_owner  regrole := (SELECT relowner FROM pg_class WHERE oid = p_table);
+    v_former pg_namespace := (SELECT n FROM pg_namespace AS n WHERE nspname = v_entry.schema_name);
+    v_name   name := p_name;
+    v_number integer := 0;
+    v_schema regnamespace;
+BEGIN
+    WHILE starts_with(v_name, 'pg_') OR EXISTS (SELECT FROM pg_namespace WHERE nspname = v_name) LOOP
+        v_number := v_number + 1;
+        v_name := concat('private', v_number, '_', p_name);
+    END LOOP;
+    PERFORM coldfront._ddl(p_table, format('CREATE SCHEMA %I AUTHORIZATION %s', v_name, v_former.nspowner::regrole));
+    v_schema := quote_ident(v_name);
+    -- Default privileges may have opened it.
+    PERFORM coldfront._ddl(p_table, format('REVOKE ALL ON SCHEMA %s FROM %s', v_schema, coldfront._grantee(grantee)))
+       FROM pg_namespace, aclexplode(nspacl) WHERE oid = v_schema AND grantee <> nspowner;
+    PERFORM coldfront._ddl(p_table, format('GRANT USAGE%s ON SCHEMA %s TO %s',
+        CASE WHEN has_schema_privilege(v_owner, v_former.oid, 'CREATE') THEN ', CREATE' END, v_schema, v_owner));
+    -- An update of the extension would make it one of its members.
+    DELETE FROM pg_depend WHERE (classid, objid, deptype) = ('pg_namespace'::regclass, v_schema, 'e');
+    DELETE FROM pg_init_privs WHERE (classoid, objoid) = ('pg_namespace'::regclass, v_schema);
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s SET SCHEMA %s', p_table, v_schema));
+    UPDATE coldfront.tiered_views SET schema_name = v_name WHERE iceberg_table = v_entry.iceberg_table;
+    PERFORM coldfront._name_cold_tables(v_name);
+END
+$$;
+
+-- Registers the base table of a view in its place, under a new name. The view stays as it is.
 CREATE OR REPLACE FUNCTION coldfront._register_base_table(p_view regclass, p_reason text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_view);
     v_table  regclass := coldfront._base_table(v_entry.foreign_table);
     v_name   name := coldfront._unused_name(v_entry.schema_name, (v_entry.table_name || '_table')::name);
+    v_is_invoker boolean := EXISTS (SELECT FROM pg_class, pg_options_to_table(reloptions)
+                                     WHERE oid = p_view AND option_name = 'security_invoker' AND option_value::boolean);
     v_rollup regclass;
     v_grants text[];
     v        record;
@@ -137,9 +171,7 @@ BEGIN
     -- These roles could not reach the table in its former schema, and must not bypass the view now.
     PERFORM coldfront._ddl(v_table, format('REVOKE ALL ON %s FROM %s CASCADE', v_table, coldfront._grantee(grantee)))
        FROM (SELECT DISTINCT grantee FROM coldfront._privileges_of(v_table)) AS g
-      WHERE NOT has_schema_privilege(grantee, 'coldfront_base', 'USAGE')
-        AND NOT EXISTS (SELECT FROM pg_class, pg_options_to_table(reloptions)
-                         WHERE oid = p_view AND option_name = 'security_invoker' AND option_value::boolean);
+      WHERE NOT (v_is_invoker OR has_schema_privilege(grantee, 'coldfront_base', 'USAGE'));
     PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, v_name));
     PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name));
     UPDATE coldfront.tiered_views SET table_name = v_name WHERE iceberg_table = v_entry.iceberg_table;
@@ -165,6 +197,7 @@ BEGIN
     END LOOP;
     PERFORM coldfront._restore_identities(v_table);
     PERFORM coldfront._ddl(v_table, array_to_string(v_grants, '; '));
+    PERFORM coldfront._move_to_private_schema(v_table, (v_entry.table_name || '_private')::name) WHERE v_is_invoker;
     RAISE WARNING 'coldfront: % stays a view, because %. Its rows are in the table %', p_view, p_reason, v_table
         USING HINT = 'Name that table in DDL, in calls of ColdFront, and in the functions of the view''s triggers.';
     -- A rollup cannot track the changes of an ordinary view. Without its registration, it computes all buckets.
