@@ -11,6 +11,7 @@ use coldfront_lake::read::Cache;
 use coldfront_lake::store::{self, ErrorKind};
 use coldfront_lake::{LakeError, history};
 use coldfront_program::error::EXIT_FAILED;
+use coldfront_program::indexes::Indexes;
 use coldfront_program::table::Table;
 use coldfront_program::{output, standby};
 use coldfront_telemetry::label_value;
@@ -249,7 +250,14 @@ async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task,
     let head = load_owned(connection, work).await?;
     let policy = Policy::new(args, &work.relation.configured, &head.metadata)?;
     match task {
-        Task::Compact => compact::run(work, &policy, head).await,
+        Task::Compact => {
+            let outcome = compact::run(work, &policy, head).await?;
+            // Before each commit, the engine has indexed the new files only for stored keys that it has recently read.
+            if outcome.counts.iter().any(|(name, count)| *name == metrics::FILES_WRITTEN_TOTAL && *count > 0) {
+                Indexes::of(&work.relation.schema, &work.relation.table).complete(connection, args.is_automatic).await;
+            }
+            Ok(outcome)
+        }
         Task::RewriteManifests => manifests::run(work, &policy, head).await,
         Task::Offload => offload::run(connection, work, head, args.is_automatic).await,
         _ if args.is_automatic && !history::is_managed(&head.metadata) => {

@@ -1,6 +1,7 @@
 //! Archives one range: capture, purge, export, replay, verify, cut over and drop. Nothing is visible before the
 //! cutover, so a failed attempt is retried by removing its rows and starting again.
 
+use coldfront_program::indexes::Indexes;
 use coldfront_program::progress::Progress;
 use std::time::Instant;
 
@@ -61,7 +62,12 @@ pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> R
         Ok(dropped) => (dropped.len(), None),
         Err(error) => (0, Some(error.chain())),
     };
+    complete_indexes(work).await;
     Ok(Some(Archived { partitions, kept }))
+}
+
+async fn complete_indexes(work: &mut Work<'_>) {
+    Indexes::of(&work.table.schema, &work.table.name).complete(&mut work.connection, work.settings.is_automatic).await;
 }
 
 /// Returns true if a concurrent change has outdated the attempt or the engine was lost. A lock timeout does not justify a
@@ -88,6 +94,8 @@ async fn prepare(work: &mut Work<'_>, upper: &str, progress: &Progress) -> Resul
     progress.step("exporting");
     export(work, attempt).await?;
     failpoint::reach(failpoint::EXPORTED).await;
+    // The partitions still serve all statements, and their statistics still show which indexes those use.
+    complete_indexes(work).await;
     progress.step("replaying changes");
     for _ in 0..REPLAYS_MAX {
         if replay(work, attempt).await? <= SHORT_TAIL {

@@ -4,6 +4,7 @@
 
 use std::time::Instant;
 
+use coldfront_program::indexes::Indexes;
 use coldfront_program::progress::Progress;
 use sqlx::postgres::types::Oid;
 
@@ -116,7 +117,8 @@ impl Tier<'_, '_> {
                 }
                 "rebuilding indexes" => {
                     self.reindex().await?;
-                    self.prepare_cold_indexes().await.map(|()| true)?
+                    self.cold_indexes(true).complete(&mut self.work.connection, self.work.settings.is_automatic).await;
+                    true
                 }
                 "done" if has_moved_rows => return Ok(End::Finished),
                 // The pass was resumed in a later phase, and rows may have become due since it moved any.
@@ -147,9 +149,8 @@ impl Tier<'_, '_> {
         Ok(moved.inspect(|moved| *shrunk_at = *moved).is_some())
     }
 
-    /// The engine indexes the moved rows in the background, so that no statement has to wait for that.
-    async fn prepare_cold_indexes(&mut self) -> Result<()> {
-        self.step::<(bool,)>("preparing the indexes", sql::PREPARE_INDEXES, 0, None).await.map(drop)
+    fn cold_indexes(&self, with_keys: bool) -> Indexes {
+        Indexes { table: self.name.clone(), with_keys }
     }
 
     async fn awaits_handover(&mut self) -> Result<bool> {
@@ -179,13 +180,14 @@ impl Tier<'_, '_> {
     }
 
     async fn move_rows(&mut self) -> Result<bool> {
-        let (phase_began, mut limit) = (Instant::now(), BATCH_ROWS.1);
+        let (phase_began, mut limit, mut has_moved) = (Instant::now(), BATCH_ROWS.1, false);
         let (progress, mut shown) = (Progress::start(format!("{}: moving rows", self.name), 100), 0);
         loop {
             let began = Instant::now();
             let (moved, percent, is_done, blocks_others): (i64, i64, bool, bool) =
                 self.step("moving rows", sql::MOVE_ROWS, limit, Some(failpoint::MOVING)).await?;
             self.work.count(metrics::ROWS_TOTAL, moved);
+            has_moved |= moved > 0;
             progress.advance(percent.abs_diff(std::mem::replace(&mut shown, percent)));
             if is_done {
                 break;
@@ -199,15 +201,20 @@ impl Tier<'_, '_> {
         }
         self.work.record_phase("export", phase_began);
         let (is_many,) = self.step("recording the progress", "SELECT coldfront._has_moved_many($1)", 0, None).await?;
+        // The engine indexes the moved rows while the server vacuums the heap.
+        let indexes = self.cold_indexes(is_many);
+        let is_indexing = (has_moved || is_many)
+            && self.step::<(bool,)>("preparing the indexes", sql::HAS_ROOM_FOR_COLD_INDEXES, 0, None).await?.0
+            && indexes.start(&mut self.work.connection).await;
         if is_many {
-            if self.step::<(bool,)>("preparing the indexes", sql::HAS_ROOM_FOR_COLD_INDEXES, 0, None).await?.0 {
-                self.prepare_cold_indexes().await?;
-            }
             // This is routine work, for which the queries of a standby must not be canceled.
             let query = "SELECT coldfront._may_truncate($1) AND NOT coldfront._has_standbys()";
             let (truncates,): (bool,) = self.step("preparing the vacuum", query, 0, None).await?;
             let options = format!("ANALYZE, TRUNCATE {truncates}");
             unless_it_keeps_failing(self, async |tier| vacuum::run(tier, &options).await).await?;
+        }
+        if is_indexing {
+            indexes.complete(&mut self.work.connection, self.work.settings.is_automatic).await;
         }
         Ok(true)
     }

@@ -7,6 +7,7 @@ pub mod bucket_lists;
 pub mod database;
 mod dsn;
 pub mod error;
+pub mod indexes;
 mod keepalive;
 pub mod monitoring;
 pub mod outage;

@@ -37,12 +37,16 @@ impl Owner<'_> {
     ) -> Result<Coverage, Failure> {
         let describe = if build == Build::OnlyFilters { Target::describe_filters } else { Target::describe };
         self.describe_after(version, index, describe, is_canceled, |target, state| {
-            if !matches!(build, Build::No | Build::OnlyFilters) {
+            if matches!(build, Build::Start | Build::Wait | Build::Prewarm) {
                 target.note_use();
             }
             match build {
                 Build::No | Build::OnlyFilters => Ok(()),
-                Build::Start => target.start_build(state, is_canceled),
+                Build::Resume if target.index.used_ms.load(Relaxed) == 0 => Ok(()),
+                Build::Start | Build::Resume => {
+                    target.note_wanted();
+                    target.start_build(state, is_canceled)
+                }
                 Build::Wait => target.build_all(state, is_canceled),
                 Build::Prewarm => {
                     target.build_all(state, is_canceled).and_then(|()| target.prewarm(state, is_canceled))
@@ -60,7 +64,7 @@ impl Owner<'_> {
         is_canceled: IsCanceled<'_>,
     ) -> Result<Coverage, Failure> {
         self.describe_after(version, index, Target::describe, is_canceled, |target, state| {
-            target.note_use();
+            target.note_wanted();
             target.add_computed(state, files, keys, is_canceled)
         })
     }

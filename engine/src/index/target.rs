@@ -63,6 +63,14 @@ impl Target {
 
     pub fn note_use(&self) {
         self.index.used_ms.store(now_ms(), Relaxed);
+        self.note_wanted();
+    }
+
+    /// Lets the index get new runs. That counts as a use only if it has had none, because they would expire at once.
+    pub fn note_wanted(&self) {
+        if self.index.used_ms.load(Relaxed) == 0 {
+            self.index.used_ms.store(now_ms(), Relaxed);
+        }
         let definition = &mut lock(&self.index.contents).definition;
         if definition.as_ref() != Some(&self.layout.definition) {
             *definition = Some(self.layout.definition.clone());

@@ -69,6 +69,7 @@ impl Store {
             };
             for index in table.indexes() {
                 index.remove(|run| is_obsolete(run, index.used_ms.load(Relaxed)));
+                let _ = index.used_ms.try_update(Relaxed, Relaxed, |ms| (ms + UNUSED_MS < now_ms).then_some(0));
                 remove_needless_filters(&index);
                 lock(&index.contents).unreadable.retain(|_, obstacle| obstacle.until_ms > now_ms);
                 if index.used_ms.load(Relaxed) + 2 * SWEEP_MS > now_ms {

@@ -1,19 +1,11 @@
 -- Builds the indexes of cold rows before statements need them.
 
--- Starts the build of an index in the background, and returns its report as _describe_index does.
-CREATE OR REPLACE FUNCTION coldfront._start_index(p_index oid) RETURNS jsonb
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_start_index_wrapper';
-
--- Starts the builds for a table, and returns whether any is still running. Key checks need each unique index, and
--- statements will go on to use the indexes that they have used. A standby cannot tell which those are on its primary.
-CREATE OR REPLACE FUNCTION coldfront._prepare_indexes(p_table regclass) RETURNS boolean
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT count(*) FILTER (WHERE coldfront._start_index(indexrelid) ->> 'state' = 'building') > 0
-      FROM (SELECT indexrelid FROM pg_index
-             WHERE indrelid = p_table AND indisvalid
-               AND (indisunique OR pg_is_in_recovery() OR pg_stat_get_numscans(indexrelid) > 0)
-             ORDER BY indisunique DESC, indexrelid) AS wanted;
-$$;
+-- Starts the builds of the indexes that are in use, and returns whether any is still running. With p_with_keys, all
+-- unique indexes count as such. See extension/src/table/indexes/upkeep/preparation.rs.
+CREATE OR REPLACE FUNCTION coldfront._prepare_indexes(p_table regclass, p_with_keys boolean DEFAULT true)
+    RETURNS boolean
+    LANGUAGE c STRICT SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s'
+    AS 'MODULE_PATHNAME', '_prepare_indexes_wrapper';
 
 -- Does that for all tables with so many cold rows that a statement would not index them itself.
 CREATE OR REPLACE FUNCTION coldfront._prepare_all_indexes() RETURNS void

@@ -1,5 +1,7 @@
 //! Sends the requests that change the lake, and records them in the transaction's state.
 
+use std::cell::RefCell;
+
 use coldfront_core::{
     file_stamp::Stamp,
     frame::{Done, Exec, Kind, Scope},
@@ -23,6 +25,15 @@ use crate::{
     error::Result,
     pg::xact,
 };
+
+thread_local! {
+    static ADDED_ROWS: RefCell<Vec<(TableRef, u64)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Returns how many rows [`apply`] has added to each table since the last call, whether or not they were rolled back.
+pub fn take_added_rows() -> Vec<(TableRef, u64)> {
+    ADDED_ROWS.take()
+}
 
 /// Changes a table on behalf of the command with the ID `command`. The caller holds the table's write lock.
 pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) -> Result<Written> {
@@ -51,7 +62,12 @@ pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) 
             }
             _ => {}
         }
-        decode(&response)
+        let written: Written = decode(&response)?;
+        ADDED_ROWS.with_borrow_mut(|all| match all.iter_mut().find(|(own, _)| own == table) {
+            Some((_, rows)) => *rows += written.inserted,
+            None => all.push((table.clone(), written.inserted)),
+        });
+        Ok(written)
     })
 }
 

@@ -17,7 +17,7 @@ use crate::{
     },
     delta::{self, bulk, commit_wait},
     dump::dump_catalogs,
-    engine::{rowid, session},
+    engine::{rowid, session, write},
     error::{OrRaise, Result},
     mesh,
     pg::{deadline::watch, floor, held_names, interrupts, locks, row::Moment, session_locks, simplified, switch},
@@ -82,6 +82,7 @@ fn pre_commit() -> Result<()> {
     bulk::commit(|| {
         delta::drain_after_ddl().and_then(|()| delta::drain_shared())?;
         delta::drain::copy_on_write()?;
+        table::indexes::upkeep::preparation::before_commit();
         commit_wait::before_commit();
         table::summary::commit_with(commit::pre_commit)
     })
@@ -122,6 +123,7 @@ fn end(committed: bool) {
     stable_names::end_transaction();
     held_names::end_transaction(committed);
     rowid::reset();
+    write::take_added_rows();
     Moment::end_transaction();
     switch::note_ddl(false);
     unused::end_transaction(committed);

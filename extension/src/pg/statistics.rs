@@ -59,6 +59,15 @@ pub fn count_for(table: pg_sys::Oid, counter: Counter, amount: i64) {
     }
 }
 
+/// Whether a scan of a relation has been reported since a time, or this process has yet to report one.
+pub fn was_scanned_since(relation: pg_sys::Oid, time: pg_sys::TimestampTz) -> bool {
+    // SAFETY: both functions accept any OID, and return null or an entry that is valid in the current memory context.
+    unsafe {
+        pg_sys::find_tabstat_entry(relation).as_ref().is_some_and(|pending| pending.counts.numscans > 0)
+            || pg_sys::pgstat_fetch_stat_tabentry(relation).as_ref().is_some_and(|it| it.lastscan >= time)
+    }
+}
+
 /// TRUNCATE discards the transaction's counters, so what [`count`] has taken back would leave a negative total.
 pub fn before_truncation(table: Rel<'_>) {
     with_pending(table, |pending| {

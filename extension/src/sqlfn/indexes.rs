@@ -19,12 +19,15 @@ use crate::{
     pg::{
         catalog,
         deadline::{Share, watch},
-        privilege, user_code,
+        privilege, user_code, xact,
     },
     table::indexes::{
         description::Indexes,
         foreign_rows,
-        upkeep::{self, IndexedTable, attempt},
+        upkeep::{
+            self, IndexedTable, attempt,
+            preparation::{self, Wanted},
+        },
     },
 };
 
@@ -61,8 +64,13 @@ fn _prewarm_index(index: Oid) -> JsonB {
 }
 
 #[pg_extern]
-fn _start_index(index: Oid) -> JsonB {
-    JsonB(attempt(None, || report(index, Build::Start)).unwrap_or_else(|cause| unknown(&cause)))
+fn _prepare_indexes(table: Oid, with_keys: bool) -> bool {
+    let wanted = match with_keys {
+        _ if xact::is_on_standby() => Wanted::All,
+        true => Wanted::ScannedOrUnique,
+        false => Wanted::Scanned,
+    };
+    preparation::start(table, wanted)
 }
 
 #[pg_extern]

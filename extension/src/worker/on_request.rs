@@ -43,11 +43,30 @@ pub fn with_commits(call: Call<'_>, action: &str, work: impl FnOnce() -> Result<
         let message = format!("coldfront: cannot {action} inside a transaction block or a function");
         Error::refused(sqlstate::ACTIVE_SQL_TRANSACTION, message, "Commit first, and send the CALL by itself.").raise();
     }
+    report_statistics();
     // SAFETY: the connection is closed below, or by the abort that follows an error.
     unsafe { pg_sys::SPI_connect_ext(pg_sys::SPI_OPT_NONATOMIC as i32) };
     work().or_raise();
     // SAFETY: this closes the connection from above.
     unsafe { pg_sys::SPI_finish() };
+}
+
+/// Lets the program see which indexes this session has just used. PostgreSQL reports statistics only between transactions,
+/// and SPI leaves no room between two of them.
+fn report_statistics() {
+    // SAFETY: the procedure may commit, and these are the steps of `SPI_commit`. Those cannot be taken from outside while
+    // another procedure is connected to SPI. The memory context belongs to the portal, which outlasts the transaction.
+    unsafe {
+        if !pg_sys::SPI_inside_nonatomic_context() {
+            let context = pg_sys::CurrentMemoryContext;
+            pg_sys::HoldPinnedPortals();
+            pg_sys::ForgetPortalSnapshots();
+            pg_sys::CommitTransactionCommand();
+            pg_sys::pgstat_report_stat(true);
+            pg_sys::StartTransactionCommand();
+            pg_sys::CurrentMemoryContext = context;
+        }
+    }
 }
 
 /// Runs `coldfront-<name>` within [`with_commits`], and returns its exit status and its standard output.

@@ -40,6 +40,9 @@ pub enum Build {
     OnlyFilters,
     /// It indexes small files at once, and large ones in the background.
     Start,
+    /// Like `Start` for an index that has a [last use](Coverage::last_used), and like `No` for any other. It does not count
+    /// as a use, so maintenance alone keeps no index alive.
+    Resume,
     Wait,
     /// It also unpacks the pages of the newest files, as far as they fit in the cache.
     Prewarm,

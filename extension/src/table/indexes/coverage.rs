@@ -31,13 +31,15 @@ use crate::{
 };
 
 /// A statement computes the keys of this many rows itself, and of more once its scans have cost as much.
-const SMALL_ROWS: u64 = 100_000;
+pub const SMALL_ROWS: u64 = 100_000;
 const US_PER_ROW: u64 = 2;
 /// A step takes this many rows and files, or one larger file.
 const STEP_ROWS: u64 = 1_000_000;
 const STEP_FILES: usize = 1000;
 /// A process waits this long before it starts another worker, or repeats a computation that has failed.
 const PAUSE: Duration = Duration::from_secs(10);
+/// A worker that was started this long ago shows itself by its lock.
+const WORKER_START: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// A function of an index could read a table while its keys are being computed.
@@ -72,13 +74,35 @@ pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
     };
     let has_worker = match build {
         Build::No | Build::OnlyFilters => return Ok(Coverage { is_building: builder.job.is_running(), ..coverage }),
-        _ if coverage.obstacle.is_some() => return Ok(coverage),
-        Build::Start if uncovered_rows(&coverage) > SMALL_ROWS => builder.start_worker() || builder.job.is_running(),
+        _ if coverage.obstacle.is_some() || coverage.last_used.is_none() => return Ok(coverage),
+        Build::Start | Build::Resume if uncovered_rows(&coverage) > SMALL_ROWS => {
+            builder.start_worker() || builder.job.is_running()
+        }
         _ if !builder.may_compute() => builder.start_worker() || builder.job.is_running(),
         _ => builder.complete(&coverage).map(|()| false)?,
     };
     let coverage = ask(lake, index, Build::No)?;
     Ok(Coverage { is_building: has_worker && !coverage.uncovered.is_empty(), ..coverage })
+}
+
+/// Like [`cover`], but leaves computed keys to a worker. With `is_commit`, that waits for this transaction, whose files it
+/// cannot see yet, and so does not count as building.
+///
+/// A worker that has failed is not started again while the caller keeps asking, so that its wait ends.
+pub fn cover_by_worker(lake: &Lake, index: &ColdIndex, build: Build, is_commit: bool) -> Result<Coverage> {
+    let coverage = ask(lake, index, build)?;
+    let Some(Builder { computed, mut job, .. }) = Builder::of(lake, index) else { return Ok(coverage) };
+    if coverage.last_used.is_none() || coverage.obstacle.is_some() || coverage.uncovered.is_empty() {
+        computed.delegated_at.set(None);
+        return Ok(coverage);
+    }
+    let is_within = |limit| computed.delegated_at.get().is_some_and(|time| time.elapsed() < limit);
+    job.creator = is_commit.then(|| xact::current_id() as u32);
+    let may_start = !is_within(if is_commit { WORKER_START } else { PAUSE });
+    if job.is_running() || (may_start && job.start(computed.basis.settings.as_ref())) {
+        computed.delegated_at.set(Some(Instant::now()));
+    }
+    Ok(Coverage { is_building: !is_commit && is_within(WORKER_START), ..coverage })
 }
 
 /// Has missing keys computed after the engine has declined a request, and returns whether to repeat that. A failure here
@@ -172,7 +196,7 @@ impl<'a> Builder<'a> {
         let has_work = |coverage: &Coverage| coverage.obstacle.is_none() && !coverage.uncovered.is_empty();
         let work = || -> Result<bool> {
             let Some(target) = newest_target(lake, &index.definition)? else { return Ok(false) };
-            let before: Coverage = indexes::request(&Request::Cover { target: target.clone(), build: Build::Start })?;
+            let before: Coverage = indexes::request(&Request::Cover { target: target.clone(), build: Build::Resume })?;
             if !has_work(&before) {
                 return Ok(false);
             }

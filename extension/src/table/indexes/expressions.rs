@@ -99,6 +99,10 @@ impl Expressions {
             || (switch::may_become(catalog::owner(table)) && watch::current_share() != Some(Share::Brief))
     }
 
+    pub fn has_user_objects(&self) -> bool {
+        self.has_user_objects
+    }
+
     /// Returns an expression for each key column that is not a column of the table.
     pub fn keys(&self) -> List<'_> {
         self.keys

@@ -21,7 +21,7 @@ pub struct Job {
     pub table: u32,
     pub index: u32,
     pub variant: u8,
-    /// The transaction that is creating the index.
+    /// The transaction that is creating the index, or adding its files.
     pub creator: Option<u32>,
     /// The [shared](Settings::share) settings of the session that wants the keys.
     pub settings: Option<pg_sys::dsm_handle>,
@@ -109,9 +109,10 @@ impl Job {
             return false;
         }
         // A transaction that has created the index has an ID.
-        self.creator = catalog::with_relation(self.index.into(), pg_sys::AccessShareLock, |index| {
+        let creator = catalog::with_relation(self.index.into(), pg_sys::AccessShareLock, |index| {
             (index.read(|entry| entry.rd_createSubid) != 0).then(|| xact::current_id() as u32)
         });
+        self.creator = self.creator.or(creator);
         self.settings = settings.and_then(Settings::share);
         if settings.is_some() && self.settings.is_none() {
             return false;

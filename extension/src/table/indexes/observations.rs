@@ -11,7 +11,8 @@ use pgrx::{PGRXSharedMemory, PgAtomic, pg_sys::Oid};
 use crate::pg::{process, xact};
 
 /// Bad news expires, because a plan that avoids an index would never learn that it has been built or cached since.
-const UNCOVERED_US: i64 = 5_000_000;
+/// Within these bounds, an index is avoided for as long as it has lacked files already. Most builds take about a second.
+const UNCOVERED_US: (i64, i64) = (500_000, 5_000_000);
 const UNCACHED_US: i64 = 10_000_000;
 const SLOTS: usize = 4093;
 
@@ -19,7 +20,8 @@ const SLOTS: usize = 4093;
 struct Slot {
     /// The database and the relation.
     owner: AtomicU64,
-    /// For an index, when each variant last lacked files.
+    /// For an index, when each variant first and last lacked files. The second is zero while it has all.
+    uncovered_since: [AtomicI64; 2],
     uncovered_at: [AtomicI64; 2],
     /// For an index of stored keys, whether it has abridged most of them.
     is_abridged: AtomicBool,
@@ -61,14 +63,21 @@ fn claim(relation: Oid) -> &'static Slot {
 
 pub fn note_coverage(index: Oid, variant: u8, is_complete: bool) {
     // Most lookups confirm what is known, and must not contend for the slot.
-    if !is_complete || lacks_files(index, variant) {
-        claim(index).uncovered_at[usize::from(variant)].store(if is_complete { 0 } else { xact::now() }, Relaxed);
+    let variant = usize::from(variant);
+    if !is_complete || find(index).is_some_and(|slot| slot.uncovered_at[variant].load(Relaxed) != 0) {
+        let (slot, now) = (claim(index), xact::now());
+        if slot.uncovered_at[variant].swap(if is_complete { 0 } else { now }, Relaxed) == 0 {
+            slot.uncovered_since[variant].store(now, Relaxed);
+        }
     }
 }
 
 pub fn lacks_files(index: Oid, variant: u8) -> bool {
-    let since = find(index).map_or(0, |slot| slot.uncovered_at[usize::from(variant)].load(Relaxed));
-    since != 0 && xact::now() < since + UNCOVERED_US
+    find(index).is_some_and(|slot| {
+        let [first, last] =
+            [&slot.uncovered_since, &slot.uncovered_at].map(|it| it[usize::from(variant)].load(Relaxed));
+        last != 0 && xact::now() < last + (last - first).clamp(UNCOVERED_US.0, UNCOVERED_US.1)
+    })
 }
 
 pub fn note_abridged(index: Oid, is_now_abridged: bool) {

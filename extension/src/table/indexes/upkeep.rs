@@ -1,5 +1,7 @@
 //! Builds, describes, verifies and removes the indexes of a table on behalf of DDL and SQL functions.
 
+pub mod preparation;
+
 use std::{rc::Rc, time::Duration};
 
 use coldfront_core::{
