@@ -78,11 +78,18 @@ def test_an_index_may_have_only_the_first_column_of_the_foreign_key(shop, childr
 
 
 @pytest.mark.parametrize("keys", ["generate_series(1, 700)", f"generate_series({PARENTS - 300}, {PARENTS + 300})", "generate_series(2, 1400) / 2"])
-def test_ascending_keys_share_requests(shop, children, keys):
-    assert requests(shop, children, f"SELECT look_up_@(ARRAY(SELECT {keys}))") < 50
+@pytest.mark.parametrize("order", ["ASC", "DESC"])
+def test_ordered_keys_share_requests(shop, children, keys, order):
+    assert requests(shop, children, f"SELECT look_up_@(ARRAY(SELECT {keys} ORDER BY 1 {order}))") < 50
 
 
-@pytest.mark.parametrize("keys", ["generate_series(100, 1, -1)", "generate_series(1, 100) * 7919 % 3001", "generate_series(29, 2900, 29)"])
+def test_a_recursive_query_walks_back_with_few_requests(shop, children):
+    step = "SELECT p.id FROM chain, LATERAL (SELECT id FROM @ WHERE id = chain.id - 1 OFFSET 0) AS p"
+    query = f"WITH RECURSIVE chain (id) AS (SELECT 700 UNION ALL {step}) SELECT * FROM chain"
+    assert requests(shop, Twins(children.db, "parents"), query) < 20
+
+
+@pytest.mark.parametrize("keys", ["generate_series(2900, 29, -29)", "generate_series(1, 100) * 7919 % 3001", "generate_series(29, 2900, 29)"])
 def test_other_keys_cost_hardly_more_than_a_request_each(shop, children, keys):
     assert requests(shop, children, f"SELECT look_up_@(ARRAY(SELECT {keys}))") <= 103
 

@@ -5,7 +5,7 @@
 //! therefore guessed in two ways:
 //!
 //! * A lookup for the key of a deleted cold row will be followed by those for the rows that were deleted after it.
-//! * After some ascending keys, the next ones will be among the next rows of the index.
+//! * After some ascending or descending keys, the next ones will be among the next rows of the index.
 //!
 //! A reply depends only on its subject and its Iceberg snapshot, and not on tombstones. It therefore stays valid, and the
 //! reader tests the visibility of its rows for each statement as usual.
@@ -25,8 +25,8 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Random keys seldom ascend this many times in a row. The number grows by the second one after rows were read in vain.
-const ASCENTS_MIN: u32 = 6;
+/// Random keys seldom keep their direction this often. The number grows by the second one after rows were read in vain.
+const STREAK_MIN: u32 = 6;
 const PATIENCE_GROWTH: u32 = 8;
 /// The number of keys or rows in a batch doubles for as long as at least half of its rows are used.
 const FIRST_SIZE: u32 = 32;
@@ -61,8 +61,10 @@ struct Sequence {
     subject: Rc<[u8]>,
     snapshot: Option<i64>,
     last_key: Vec<u8>,
-    ascents: u32,
-    ascents_min: u32,
+    /// How many keys have gone in the same direction.
+    streak: u32,
+    streak_min: u32,
+    is_descending: bool,
     batch_size: u32,
     batch: Option<Batch>,
 }
@@ -124,7 +126,7 @@ fn single_key(request: &Seek) -> Option<&Range> {
 }
 
 /// Answers a request for rows of `columns` values, with `send` or from an earlier reply. Subjects are compared by their
-/// addresses, and one that has changes of the transaction never recurs.
+/// addresses, and each write of the transaction to the lake leads to a new one.
 pub fn answer(
     (subject, columns): (&Rc<[u8]>, usize),
     request: &mut Seek,
@@ -133,15 +135,15 @@ pub fn answer(
     let Some(range) = single_key(request) else { return send(request) };
     // The list is not borrowed during a request, which serves interrupts.
     let mut sequence = Sequence::take(subject, request.snapshot);
-    if let Some((ranges, rows_max)) = sequence.guess(range) {
-        let (snapshot, rows_per_range_max) = (request.snapshot, rows_max);
-        let mut wide = Seek { snapshot, ranges, rows_max, rows_per_range_max, lists_keys: true, ..Seek::default() };
+    if let Some(guess) = sequence.guess(range) {
+        let mut wide =
+            Seek { snapshot: request.snapshot, rows_per_range_max: guess.rows_max, lists_keys: true, ..guess };
         let answer = match send(&mut wide) {
             // A damaged or unavailable page may have only rows that nobody will ask for.
             Err(Error::Engine(failure)) if failure.sqlstate != sqlstate::QUERY_CANCELED => Answer::default(),
             other => other?,
         };
-        sequence.batch = Some(Batch::new(wide.ranges, answer, columns));
+        sequence.batch = Some(Batch::new(wide, answer, columns));
     }
     let rows_max = request.rows_max.min(request.rows_per_range_max) as usize;
     let known = sequence.batch.as_mut().and_then(|batch| batch.part(range, rows_max));
@@ -160,51 +162,82 @@ impl Sequence {
             subject: subject.clone(),
             snapshot,
             last_key: Vec::new(),
-            ascents: 0,
-            ascents_min: ASCENTS_MIN,
+            streak: 0,
+            streak_min: STREAK_MIN,
+            is_descending: false,
             batch_size: FIRST_SIZE,
             batch: None,
         })
     }
 
-    /// Notes the next key. Unless the batch has it, returns the ranges and the most rows of a new batch, if one seems to pay.
-    fn guess(&mut self, range: &Range) -> Option<(Vec<Range>, u32)> {
-        self.ascents = if range.low < self.last_key { 0 } else { self.ascents + u32::from(range.low > self.last_key) };
+    /// Notes the next key. Unless the batch has it, returns the request for a new batch, if one seems to pay.
+    fn guess(&mut self, range: &Range) -> Option<Seek> {
+        if range.low != self.last_key {
+            let was_descending = std::mem::replace(&mut self.is_descending, range.low < self.last_key);
+            self.streak = if self.is_descending == was_descending { self.streak + 1 } else { 1 };
+        }
         self.last_key.clone_from(&range.low);
         match self.batch.take_if(|batch| !batch.covers(range)) {
             None if self.batch.is_some() => return None,
             None => {}
             Some(batch) if batch.has_paid() => self.batch_size = SIZE_MAX.min(2 * self.batch_size),
             Some(_) => {
-                (self.ascents, self.batch_size) = (0, FIRST_SIZE);
-                self.ascents_min = self.ascents_min.saturating_mul(PATIENCE_GROWTH);
+                (self.streak, self.batch_size) = (0, FIRST_SIZE);
+                self.streak_min = self.streak_min.saturating_mul(PATIENCE_GROWTH);
             }
         }
-        let has_failed = self.ascents_min > ASCENTS_MIN;
+        let has_failed = self.streak_min > STREAK_MIN;
         if let Some(ranges) = (!has_failed).then(|| deleted_from(&range.low, self.batch_size as usize)).flatten() {
-            return Some((ranges, self.batch_size * ROWS_PER_KEY));
+            return Some(Seek { ranges, rows_max: self.batch_size * ROWS_PER_KEY, ..Seek::default() });
         }
-        let rest = || Range { low: range.low.clone(), high: END.to_vec(), ..Range::default() };
-        (self.ascents > self.ascents_min).then(|| (vec![rest()], self.batch_size))
+        (self.streak > self.streak_min).then(|| {
+            let is_backward = self.is_descending;
+            let (low, high) =
+                if is_backward { (Vec::new(), range.high.clone()) } else { (range.low.clone(), END.to_vec()) };
+            let ranges = vec![Range { low, high, ..Range::default() }];
+            Seek { ranges, is_backward, rows_max: self.batch_size, ..Seek::default() }
+        })
+    }
+}
+
+impl Answer {
+    /// Returns where the values of each row begin in the payload, and where the last ones end.
+    fn offsets(&self, columns: usize) -> Vec<usize> {
+        let (mut values, mut offsets) = (Values(&self.payload[self.values_at..]), vec![self.values_at]);
+        for _ in &self.reply.rows {
+            values.by_ref().take(columns).for_each(drop);
+            offsets.push(self.payload.len() - values.0.len());
+        }
+        offsets
+    }
+
+    fn reverse(&mut self, columns: usize) {
+        let offsets = self.offsets(columns);
+        let rows = Vec::from_iter(offsets.windows(2).rev().map(|row| &self.payload[row[0]..row[1]]));
+        (self.payload, self.values_at) = (rows.concat(), 0);
+        self.reply.rows.reverse();
+        self.reply.keys.reverse();
     }
 }
 
 impl Batch {
-    fn new(mut ranges: Vec<Range>, answer: Answer, columns: usize) -> Self {
-        let Answer { reply, payload, values_at } = &answer;
+    /// A backward request has only one range.
+    fn new(Seek { mut ranges, is_backward, .. }: Seek, mut answer: Answer, columns: usize) -> Self {
+        let reply = &answer.reply;
         // A declined request has no outcome for any range. A range that is cut short may have more rows with its last key.
         ranges.truncate(reply.ranges.len());
         if let Some(cut) = reply.ranges.iter().position(|part| part.resume.is_some()) {
             ranges.truncate(cut + 1);
             let last_key = reply.keys.last().filter(|_| cut + 1 == reply.ranges.len());
-            ranges[cut].high = last_key.cloned().unwrap_or_default();
+            match is_backward {
+                true => ranges[cut].low = last_key.map_or_else(|| END.to_vec(), |key| [&key[..], &[0u8][..]].concat()),
+                false => ranges[cut].high = last_key.cloned().unwrap_or_default(),
+            }
         }
-        let (mut values, mut offsets) = (Values(&payload[*values_at..]), vec![*values_at]);
-        for _ in &reply.rows {
-            values.by_ref().take(columns).for_each(drop);
-            offsets.push(payload.len() - values.0.len());
+        if is_backward {
+            answer.reverse(columns);
         }
-        Self { ranges, answer, offsets, used_rows: 0 }
+        Self { ranges, offsets: answer.offsets(columns), answer, used_rows: 0 }
     }
 
     fn covers(&self, range: &Range) -> bool {
