@@ -55,6 +55,7 @@ pub mod table_scan;
 pub mod template;
 mod text;
 mod tier_union;
+pub mod time_bounds;
 pub mod time_travel;
 mod to_char;
 mod translate;

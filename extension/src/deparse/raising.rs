@@ -10,7 +10,7 @@ use super::{
     datetime,
     expression::{Decimals, Expr},
     function_table::Entries,
-    functions, operators,
+    functions, operators, time_bounds,
 };
 use crate::pg::{
     expressions,
@@ -44,6 +44,7 @@ pub fn may_raise(expression: Tree, values: Values) -> bool {
 fn node_raises(node: Tree) -> bool {
     match node.kind() {
         Kind::FuncExpr(call) => Entries::of_function(call.funcid()).may_raise(call.args()),
+        Kind::OpExpr(call) if time_bounds::parts(call).is_some() => false,
         Kind::OpExpr(call) | Kind::DistinctExpr(call) | Kind::NullIfExpr(call) => operator_raises(call),
         Kind::CoerceViaIO(cast) => Entries::of_cast(cast.arg().type_oid(), cast.resulttype()).may_raise(List::EMPTY),
         other => matches!(other, Kind::SubLink(_) | Kind::CoerceToDomain(_) | Kind::ArrayCoerceExpr(_)),

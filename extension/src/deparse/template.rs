@@ -7,6 +7,8 @@ use std::collections::HashMap;
 use coldfront_core::{ident::TableRef, quote, types::ColumnType};
 use serde::{Deserialize, Serialize};
 
+use super::time_bounds::TimeBound;
+
 pub const BYTES_MAX: usize = 32 << 20;
 /// What a table or a list of values counts as. The engine plans a join for it.
 pub const INPUT_PARTS: usize = 200;
@@ -23,6 +25,8 @@ pub enum Piece {
     Values(usize, ColumnType),
     /// The n-th run-time value, a vector of this type that is the operand of a distance.
     Vector(usize, ColumnType),
+    /// A comparison of a column with a run-time value of another date or time type.
+    TimeBound(Box<TimeBound>),
     /// A LIMIT clause for the sum of two run-time values, which are a query's LIMIT and OFFSET.
     Limit {
         count: usize,
@@ -76,6 +80,7 @@ impl Piece {
         match self {
             Self::Text(text) | Self::When { text, .. } => Size::new(text.len(), 1),
             Self::Value(..) | Self::Vector(..) | Self::Limit { .. } | Self::Zone(_) => Size::new(size_of::<Self>(), 1),
+            Self::TimeBound(bound) => Size::new(size_of::<Self>() + bound.display().len(), 3),
             _ => Size::new(size_of::<Self>(), INPUT_PARTS),
         }
     }
@@ -268,6 +273,7 @@ impl Template {
             Piece::Text(text) | Piece::Table(text) | Piece::When { when: When::Short, text } => text.clone(),
             Piece::Value(n, _) | Piece::Vector(n, _) => format!("${}", n + 1),
             Piece::Values(n, _) => format!("(${})", n + 1),
+            Piece::TimeBound(bound) => bound.display(),
             Piece::Limit { count, offset: None } => format!(" LIMIT ${}", count + 1),
             Piece::Limit { count, offset: Some(offset) } => format!(" LIMIT ${} + ${}", count + 1, offset + 1),
             Piece::Zone(name) => quote::literal(name.as_deref().unwrap_or("TimeZone")),

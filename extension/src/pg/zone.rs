@@ -89,6 +89,16 @@ pub fn is_unambiguous(name: &str) -> bool {
     decode(&name).0 as u32 != pg_sys::TZNAME_DYNTZ
 }
 
+/// Returns the offsets that the session's zone has between two Unix times, and the times at which they change.
+pub fn of_session_between(start: i64, end: i64) -> (Vec<i64>, Vec<i64>) {
+    let zone = LoadedZone::of_session();
+    let (first, next) = zone.at(start);
+    let changes = std::iter::successors(next, |(time, _)| zone.at(*time).1).take_while(|(time, _)| *time <= end);
+    let (times, mut offsets): (Vec<_>, Vec<_>) = changes.unzip();
+    offsets.insert(0, first);
+    (offsets, times)
+}
+
 /// Identifies the rules of the session's zone.
 pub fn fingerprint_of_session() -> u64 {
     LoadedZone::of_session().fingerprint()

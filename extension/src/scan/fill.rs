@@ -83,6 +83,8 @@ pub unsafe fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) ->
             }
             // SAFETY: the planner derived the type from that of the expression.
             Piece::Value(n, ty) => sql.push_str(&unsafe { render(node.value(*n), *ty) }?),
+            // SAFETY: likewise.
+            Piece::TimeBound(bound) => sql.push_str(&unsafe { bound.sql(node.value(bound.value)) }),
             Piece::Vector(n, ty) => {
                 // The engine rejects a NULL element, and PostgreSQL then deals with the array.
                 // SAFETY: the planner derived the type from that of the expression.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::node::ScanNode;
 use crate::{
-    deparse::{operators, table_scan::TableScan},
+    deparse::{operators, table_scan::TableScan, time_bounds},
     pg::{expressions::evaluate, functions, io, tree::Tree, types},
 };
 
@@ -44,10 +44,12 @@ enum Test {
 pub fn of_clause<'a>(deparser: &mut TableScan<'a>, clause: Tree<'a>) -> Option<PlannedKey> {
     if let Some(call) = clause.downcast::<pg_sys::OpExpr>() {
         let [left, right] = call.args().exactly()?;
-        let test = match operators::operator(call.function())?.symbol {
-            "=" => Test::Equal,
-            "<>" => Test::NotEqual,
-            "<" | "<=" | ">" | ">=" => Test::Range,
+        let test = match operators::operator(call.function()).map(|operator| operator.symbol) {
+            // Equal values of different time types have different hashes.
+            _ if time_bounds::parts(call).is_some() => Test::Range,
+            Some("=") => Test::Equal,
+            Some("<>") => Test::NotEqual,
+            Some("<" | "<=" | ">" | ">=") => Test::Range,
             _ => return None,
         };
         let (column, value, operator) = match deparser.column(left) {
@@ -137,7 +139,7 @@ fn planned<'a>(
     let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok()?;
     let is_supported = match column_type {
         Int2 | Int4 | Int8 => matches!(ty, Int2 | Int4 | Int8),
-        Date | Timestamp | Timestamptz => ty == column_type,
+        Date | Timestamp | Timestamptz => ty == column_type || test == Test::Range,
         Text | Uuid | Bytea => ty == column_type && test != Test::Range,
         _ => false,
     };
