@@ -25,7 +25,7 @@ pub use estimate::QUERY_COST;
 pub use nested::Nested;
 pub use outputs::{all_columns, select_list};
 pub use scan::{
-    callbacks::{explain_engine_work, find_whole_files, join_side},
+    callbacks::{current_stats, explain_engine_work, find_whole_files, join_side},
     join_keys::{JoinSide, collect_join_keys},
 };
 

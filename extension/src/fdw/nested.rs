@@ -6,7 +6,11 @@ use std::cell::RefCell;
 use coldfront_core::frame::FileChoice;
 
 use super::scan::join_keys::SharedKeys;
-use crate::{delta::bulk::View, engine::row_set::RowSet, scan::shared};
+use crate::{
+    delta::bulk::View,
+    engine::row_set::RowSet,
+    scan::{shared, stream::Work},
+};
 
 /// A scan with these settings leaves out the heap part.
 #[derive(Clone, Default)]
@@ -30,6 +34,10 @@ pub struct Nested {
     pub join_keys: Option<SharedKeys>,
     /// The scans whose version of the table this one reads.
     pub group: Option<usize>,
+    /// Set under EXPLAIN ANALYZE. The scan adds its counters as it ends.
+    pub work: Option<Work>,
+    /// Nothing asks for the ID or a system column of a row, or uses its values after the next one has been fetched.
+    pub needs_only_values: bool,
 }
 
 thread_local! {

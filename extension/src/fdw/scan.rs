@@ -27,6 +27,7 @@ use crate::{
         plan::ScanPlan,
         rescan_cache::{CachedRows, RescanCache},
         snapshot::{self, Access},
+        stream::Work,
     },
     txn::{self, joint},
 };
@@ -51,6 +52,7 @@ struct ForeignScan {
     files: Vec<String>,
     rows: Vec<u64>,
     sample: Option<String>,
+    work: Option<Work>,
     /// The stream was opened as the statement started, and no row has been read yet.
     is_early: bool,
     /// A real table may change or lock the rows.
@@ -279,6 +281,10 @@ impl ForeignScan {
 
     /// Closes the relations that stay open until the statement ends.
     fn end(&mut self) {
+        if let Some(work) = &self.work {
+            self.node.stream.count_and_close();
+            work.add(self.node.stream.stats);
+        }
         self.rewind();
         // All rows were returned already, so the statement does not fail for the sake of its statistics.
         _ = self.node.stream.end_sharing();
@@ -291,13 +297,14 @@ impl ForeignScan {
     }
 
     fn find_whole_files(&mut self) -> Result<()> {
+        let stats = self.node.stream.stats;
         self.whole_files.is_asking = true;
         open::open(self, self.access())?;
         self.whole_files.is_asking = false;
         while let Some(batch) = self.node.stream.receive()? {
             self.whole_files.rows.add_batch(&batch)?;
         }
-        self.node.stream.stats = Default::default();
+        self.node.stream.stats = stats;
         self.whole_files.skip(&RowSet::default());
         Ok(())
     }

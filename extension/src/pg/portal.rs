@@ -2,7 +2,10 @@
 
 use pgrx::pg_sys;
 
-use super::node;
+use super::{
+    node,
+    tree::{List, Tree},
+};
 
 /// The portal of the innermost statement or cursor that is running.
 pub struct ActivePortal {
@@ -24,6 +27,25 @@ pub fn active() -> Option<ActivePortal> {
         (!pg_sys::proc_exit_inprogress).then_some(())?;
         let portal = pg_sys::ActivePortal.as_ref()?;
         Some(ActivePortal { command: portal.commandTag, has_name: *portal.name != 0 })
+    }
+}
+
+/// Whether an executor is that of a running cursor, whose current row WHERE CURRENT OF can ask for.
+pub fn runs_cursor(estate: *mut pg_sys::EState) -> bool {
+    // SAFETY: there is an active portal, whose query is null or valid.
+    let query = || unsafe { (*pg_sys::ActivePortal).queryDesc.as_ref() };
+    active().is_some_and(|portal| portal.has_name) && query().is_some_and(|query| query.estate == estate)
+}
+
+/// Whether the running statement is a COPY TO of a table, rather than of a query.
+pub fn copies_table_out() -> bool {
+    active().is_some_and(|portal| portal.command == pg_sys::CommandTag::CMDTAG_COPY) && {
+        // SAFETY: there is an active portal, whose statements are valid while it runs.
+        let statements: List<pg_sys::PlannedStmt> = unsafe { List::new((*pg_sys::ActivePortal).stmts) };
+        // SAFETY: likewise.
+        let utility = statements.first().and_then(|it| unsafe { Tree::optional((*it.as_ptr()).utilityStmt) });
+        let copy = utility.and_then(|utility| utility.downcast::<pg_sys::CopyStmt>());
+        copy.is_some_and(|copy| !copy.is_from() && copy.relation().is_some())
     }
 }
 

@@ -15,7 +15,7 @@ use std::ffi::{CStr, CString};
 use pgrx::pg_sys;
 
 use self::heading::quoted;
-use super::stream::Stream;
+use super::stream::{ScanStats, Stream};
 use crate::{
     catalog::table::Table,
     deparse::template::Template,
@@ -152,7 +152,10 @@ impl Explain {
 
     /// Adds the counters that EXPLAIN ANALYZE shows for a scan.
     pub fn stats(&self, stream: &Stream) {
-        let stats = stream.current_stats().or_raise();
+        self.counters(stream.current_stats().or_raise());
+    }
+
+    pub fn counters(&self, stats: ScanStats) {
         self.number(c"Engine Rows", stats.rows);
         self.number(c"Engine Bytes", stats.bytes);
         if let Some(clusters) = stats.clusters {

@@ -1,5 +1,7 @@
 //! Receives the batches that the engine returns for a scan, and hands out their rows.
 
+use std::{cell::Cell, rc::Rc};
+
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
@@ -36,13 +38,18 @@ pub struct ScanStats {
 }
 
 impl ScanStats {
-    fn add(&mut self, end: End) {
-        if let Some(scans) = end.scans {
+    pub fn plus(mut self, other: Self) -> Self {
+        if let Some(scans) = other.scans {
             *self.scans.get_or_insert_default() += scans;
         }
-        if let Some(clusters) = end.clusters {
+        if let Some(clusters) = other.clusters {
             self.clusters = Some(self.clusters.unwrap_or(0).saturating_add(clusters));
         }
+        Self { rows: self.rows + other.rows, bytes: self.bytes + other.bytes, ..self }
+    }
+
+    fn add(&mut self, end: End) {
+        *self = self.plus(Self { scans: end.scans, clusters: end.clusters, ..Self::default() });
     }
 
     /// Only the engine knows how much all processes have fetched.
@@ -50,6 +57,20 @@ impl ScanStats {
         self.add(end);
         self.rows += end.rows;
         self.bytes += end.bytes;
+    }
+}
+
+/// The totals of all requests that are made for one scan of a real table, whichever of its parts makes them.
+#[derive(Default, Clone)]
+pub struct Work(Rc<Cell<ScanStats>>);
+
+impl Work {
+    pub fn add(&self, stats: ScanStats) {
+        self.0.set(self.0.get().plus(stats));
+    }
+
+    pub fn total(&self) -> ScanStats {
+        self.0.get()
     }
 }
 
@@ -149,6 +170,15 @@ impl Stream {
             stats.add_shared(decode(&ask(Kind::Progress, Kind::End, stream)?)?);
         }
         Ok(stats)
+    }
+
+    /// Like [`Self::close`], but first adds the files that the unfinished query has read to the totals. That takes a request.
+    pub fn count_and_close(&mut self) {
+        // A statement does not fail for the sake of its statistics.
+        if let Some(Ok(end)) = self.id.map(|stream| decode(&ask(Kind::Progress, Kind::End, stream)?)) {
+            self.stats.add(end);
+        }
+        self.close();
     }
 
     pub fn is_open(&self) -> bool {

@@ -17,6 +17,7 @@ use crate::{
         plan::{self, ScanPlan},
         rescan_cache::RescanCache,
         shared,
+        stream::ScanStats,
     },
 };
 
@@ -65,6 +66,15 @@ pub unsafe fn find_whole_files(plan: Tree<pg_sys::PlanState>) -> Result<RowSet> 
     Ok(std::mem::take(&mut scan.whole_files.rows))
 }
 
+/// Returns the counters of a node if it is a base scan of the wrapper.
+///
+/// # Safety
+/// The node is not running.
+pub unsafe fn current_stats(plan: Tree<pg_sys::PlanState>) -> Option<ScanStats> {
+    // SAFETY: nothing else uses the state.
+    unsafe { of_base_scan(plan) }.map(|scan| scan.node.stream.current_stats().or_raise())
+}
+
 fn planned(node: Tree<'_, pg_sys::ForeignScanState>) -> Tree<'_, pg_sys::ForeignScan> {
     node.plan_state().plan().expect_kind()
 }
@@ -111,6 +121,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             files: nested.files,
             rows: nested.rows,
             sample: nested.sample,
+            work: nested.work,
             is_early: false,
             is_for_write: nested.is_for_write,
             shared_key: None,
@@ -154,6 +165,9 @@ pub unsafe extern "C-unwind" fn iterate(node: *mut pg_sys::ForeignScanState) -> 
 pub unsafe extern "C-unwind" fn rescan(node: *mut pg_sys::ForeignScanState) {
     // SAFETY: `begin` has initialized the node.
     if let Some(scan) = unsafe { state(node) } {
+        if scan.work.is_some() || scan.node.estate().instrument() != 0 {
+            scan.node.stream.count_and_close();
+        }
         scan.rewind();
     }
 }

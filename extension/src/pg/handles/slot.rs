@@ -169,6 +169,24 @@ impl<'a> Slot<'a> {
         unsafe { (*values.add(at), *nulls.add(at)) = (value.unwrap_or(Datum::null()), value.is_none()) };
     }
 
+    /// Stores a row as its values alone, which a slot of any kind can hold. It has no system column apart from `tableoid`.
+    ///
+    /// # Safety
+    /// There is a value of the right type for each attribute, which lives as long as the slot holds it.
+    #[inline]
+    pub unsafe fn store_values(self, values: &[Datum], nulls: &[bool]) {
+        let (slot, count) = (self.as_ptr(), self.descriptor().count());
+        // SAFETY: both arrays of the slot have an entry for each attribute. Clearing a slot raises no error, so it needs no
+        // guard, whose cost matters for each row.
+        unsafe {
+            (*(*slot).tts_ops).clear.expect("every slot can be cleared")(slot);
+            std::slice::from_raw_parts_mut((*slot).tts_values, count).copy_from_slice(values);
+            std::slice::from_raw_parts_mut((*slot).tts_isnull, count).copy_from_slice(nulls);
+            (*slot).tts_flags &= !(pg_sys::TTS_FLAG_EMPTY as u16);
+            (*slot).tts_nvalid = count as i16;
+        }
+    }
+
     /// Stores a row whose values are all NULL.
     pub fn store_nulls(self) {
         // SAFETY: the slot is valid, and has a descriptor.

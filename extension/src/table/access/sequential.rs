@@ -23,7 +23,7 @@ use crate::{
     fdw::Nested,
     pg::{
         handles::{Rel, Slot, Snapshot},
-        internals, interrupts, inval,
+        internals, interrupts, inval, portal,
         tree::Tree,
     },
     rollup::key::KeyType,
@@ -121,7 +121,11 @@ impl State {
             let request = Request {
                 descriptor: slot.descriptor(),
                 conditions: self.condition.as_slice(),
-                nested: Nested { view: self.view.clone(), ..Nested::default() },
+                nested: Nested {
+                    view: self.view.clone(),
+                    needs_only_values: portal::copies_table_out(),
+                    ..Nested::default()
+                },
                 ..Request::all(table, snapshot)
             };
             match Lake::of(table).or_raise() {

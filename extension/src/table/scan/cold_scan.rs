@@ -19,7 +19,7 @@ use crate::{
         tree::{Builder, Tree, Walk},
         types, xact,
     },
-    scan::explain::Explain,
+    scan::{explain::Explain, stream::ScanStats},
     table::{access::old_rows, lake::Lake},
 };
 
@@ -87,6 +87,10 @@ pub struct ColdScan {
     is_exact: bool,
     /// The request needs every attribute.
     is_complete: bool,
+    /// As in [`Nested`].
+    needs_only_values: bool,
+    /// Otherwise the first output is NULL, and the engine sends neither the file nor the position of each row.
+    has_ids: bool,
     batches: Option<Batches>,
 }
 
@@ -123,8 +127,7 @@ impl ColdScan {
         let (sorting, flags) = (Sorting::InBatches(order), pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32);
         // SAFETY: the scan is closed before this function returns.
         let scan = unsafe { Self::start(lake, request, sorting, pg_sys::CurrentMemoryContext, flags) };
-        if let Some(foreign) = std::iter::successors(Some(scan.plan()), |node| node.lefttree()).find_map(Tree::downcast)
-        {
+        if let Some(foreign) = scan.foreign_scan() {
             fdw::explain_engine_work(foreign, output);
         }
         scan.close();
@@ -152,6 +155,9 @@ impl ColdScan {
                 has_started: false,
                 is_exact: false,
                 is_complete: (1..=count as i16).all(request.needs),
+                needs_only_values: request.nested.needs_only_values,
+                has_ids: !request.nested.needs_only_values
+                    || !matches!(sorting, Sorting::InBatches(Order { first_batch: 0, .. })),
                 batches: None,
             };
             let query = memory.run(|| scan.query(Builder::current(), lake, request));
@@ -188,7 +194,11 @@ impl ColdScan {
             table_rows::column(build, lake.foreign_table, &name.filter(|_| !attribute.attisdropped)?)
         };
         let row_id = pg_sys::SelfItemPointerAttributeNumber as i16;
-        table_rows::select(query, build.var(1, row_id, (pg_sys::TIDOID, -1, pg_sys::InvalidOid)).node(), "");
+        let id = match self.has_ids {
+            true => build.var(1, row_id, (pg_sys::TIDOID, -1, pg_sys::InvalidOid)).node(),
+            false => build.null(pg_sys::TIDOID, -1, pg_sys::InvalidOid),
+        };
+        table_rows::select(query, id, "");
         for number in (1..=request.descriptor.count() as i16).filter(|number| (request.needs)(*number)) {
             let at = number as usize - 1;
             if let Some(var) = column(number) {
@@ -286,6 +296,16 @@ impl ColdScan {
         unsafe { Tree::new((*self.description).planstate) }
     }
 
+    fn foreign_scan(&self) -> Option<Tree<'static, pg_sys::ForeignScanState>> {
+        std::iter::successors(Some(self.plan()), |node| node.lefttree()).find_map(Tree::downcast)
+    }
+
+    /// Returns the counters that the scan would add to [`Nested::work`] if it were closed now.
+    pub fn stats(&self) -> ScanStats {
+        // SAFETY: the executor runs only while the scan is borrowed mutably.
+        self.foreign_scan().and_then(|node| unsafe { fdw::current_stats(node.plan_state()) }).unwrap_or_default()
+    }
+
     fn fetch(&mut self) -> Option<(u64, Slot<'static>)> {
         let plan = self.plan();
         // SAFETY: the boundary turns an ERROR into an unwinding panic.
@@ -297,6 +317,9 @@ impl ColdScan {
             false => self.in_scope(plan.estate().snapshot(), fetch)?,
         };
         row.deform_all();
+        if !self.has_ids {
+            return Some((0, row));
+        }
         let tid = row.value(0).expect("a row has an ID");
         // SAFETY: the first output of the query is a TID.
         Some((rowid::from_item_pointer(unsafe { *tid.cast_mut_ptr() }), row))
@@ -325,7 +348,7 @@ impl ColdScan {
         }
     }
 
-    /// Stores the next row in a slot, and returns its ID.
+    /// Stores the next row in a slot, and returns its ID. That means nothing if the request needs only values.
     pub fn next(&mut self, slot: Slot<'_>) -> Result<Option<u64>> {
         let Some((id, row)) = self.fetch_new() else {
             slot.clear();
@@ -334,6 +357,12 @@ impl ColdScan {
         for (at, output) in self.attributes.iter().zip(1..) {
             let value = row.value(output);
             (self.values[*at], self.nulls[*at]) = (value.unwrap_or(pg_sys::Datum::null()), value.is_none());
+        }
+        if self.needs_only_values {
+            // SAFETY: the slot has the row type of the request, and the values last until the next fetch.
+            unsafe { slot.store_values(&self.values, &self.nulls) };
+            slot.set_table(self.table);
+            return Ok(Some(id));
         }
         let (descriptor, values, nulls) =
             (slot.descriptor().as_ptr(), self.values.as_mut_ptr(), self.nulls.as_mut_ptr());

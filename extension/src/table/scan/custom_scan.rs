@@ -19,7 +19,7 @@ mod locking;
 mod merge;
 mod named_rows;
 mod offset;
-mod outer_rows;
+pub(in crate::table) mod outer_rows;
 mod plan;
 mod requests;
 mod sample;
@@ -161,6 +161,7 @@ fn initial_state(scan: TableScan, child: Option<Tree<'static, pg_sys::PlanState>
     let (key_values, conditions) = plan.expressions(scan);
     let (mut heap, mut cold) = (HeapRows::new(scan, &plan, key_values, child), ColdRows::default());
     (cold.conditions, cold.nested.is_for_write) = (conditions, plan.is_for_write);
+    cold.nested.work = (scan.estate().instrument() != 0).then(Default::default);
     if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
         && let Some(lake) = Lake::of(scan.table()).or_raise()
     {
@@ -401,6 +402,9 @@ unsafe extern "C-unwind" fn explain(
     }
     explain::cold_rows((scan, &state.plan), &state.cold, &output);
     if output.is_analyze {
-        out.number(c"Engine Rows", state.cold.count);
+        out.counters(state.cold.stats());
+        if state.cold.deleted_unread > 0 {
+            out.number(c"Rows Deleted Without Reading", state.cold.deleted_unread);
+        }
     }
 }

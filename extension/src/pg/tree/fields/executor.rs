@@ -39,6 +39,7 @@ accessors! {
         es_param_list_info as parameters: pg_sys::ParamListInfo,
         es_epq_active as epq_active: *mut pg_sys::EPQState,
         es_top_eflags as top_eflags: i32,
+        es_instrument as instrument: i32,
         es_output_cid as output_cid: u32,
         es_processed as processed: u64 => set_processed,
     }

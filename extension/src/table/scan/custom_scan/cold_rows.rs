@@ -29,7 +29,10 @@ use crate::{
         tree::Tree,
         xact,
     },
-    scan::shared::Member,
+    scan::{
+        shared::Member,
+        stream::{ScanStats, Work},
+    },
     table::{
         access::{cold_row, old_rows, whole_files},
         indexes::reader::Counts,
@@ -105,8 +108,8 @@ pub struct ColdRows {
     /// Set if the statement deletes every row that satisfies `conditions`, and needs no values. It tells whether those rows
     /// count as the statement's.
     pub deletes_all: Option<bool>,
-    /// The number of rows that the engine has returned, for EXPLAIN.
-    pub count: u64,
+    /// The number of rows that were deleted together with their files, and therefore not read.
+    pub deleted_unread: u64,
     /// The registered snapshot to read with if another writer has had the lock since the statement started. Row locks return
     /// the latest versions anyway, and no row of a cold partition can have come from its heap part.
     latest: Option<Snapshot<'static>>,
@@ -134,6 +137,12 @@ impl ColdRows {
 
     pub fn index_counts(&self) -> Counts {
         self.index.as_ref().map(|index| index.reader.counts).unwrap_or_default()
+    }
+
+    /// Returns what the engine has done so far, if EXPLAIN ANALYZE is running.
+    pub fn stats(&self) -> ScanStats {
+        let finished = self.nested.work.as_ref().map(Work::total).unwrap_or_default();
+        if let Phase::Scan(scan, _) = &self.phase { finished.plus(scan.stats()) } else { finished }
     }
 
     /// Whether an index has shown that the last row satisfies a condition.
@@ -169,7 +178,7 @@ impl ColdRows {
         conditions: &[Tree<'static>],
         lake: &Rc<Lake>,
     ) -> Result<bool> {
-        let found = requests::matching_rows((node, plan), (lake, node.snapshot()), conditions, 1);
+        let found = requests::matching_rows((node, plan), (lake, node.snapshot()), conditions, (1, &self.nested.work));
         self.lacks_lock = found?.is_empty();
         if self.lacks_lock { Ok(false) } else { lake.lock_rows().map(|()| true) }
     }
@@ -199,8 +208,14 @@ impl ColdRows {
         if plan.is_only_top_n || !lake.locks_late() {
             return Ok(lake.locks_late());
         }
-        let rows =
-            |snapshot| requests::matching_rows((node, plan), (lake, snapshot), &self.conditions, COMPARED_ROWS_MAX);
+        let rows = |snapshot| {
+            requests::matching_rows(
+                (node, plan),
+                (lake, snapshot),
+                &self.conditions,
+                (COMPARED_ROWS_MAX, &self.nested.work),
+            )
+        };
         let (then, now) = (rows(node.snapshot())?, rows(latest)?);
         Ok(then == now && now.len() < COMPARED_ROWS_MAX)
     }
@@ -222,6 +237,7 @@ impl ColdRows {
             self.batches = unsafe { KeyBatches::new(join, relid, &self.conditions) }.filter(is_safe);
         }
         if self.index.is_none() && !self.has_run_query {
+            self.nested.needs_only_values = requests::needs_only_values((node, plan));
             let state = (lake, self.latest.unwrap_or(node.snapshot()));
             self.index =
                 requests::open_index((node, plan), state, &self.conditions, self.nested.clone())?.map(Box::new);
@@ -284,14 +300,17 @@ impl ColdRows {
 
     /// Starts a query for the rows that have not been returned.
     fn query(&mut self, (node, plan): (TableScan, &Plan), lake: &Rc<Lake>, returned: RowSet) -> Result<Phase> {
-        self.has_run_query = true;
         let (table, estate) = (node.table(), node.estate());
         let snapshot = self.latest.unwrap_or(estate.snapshot());
         let mut nested = self.nested.clone();
+        // With IDs, a query that is repeated looks up the tombstones of its rows, and need not send all of them each time.
+        nested.needs_only_values &= returned.is_empty() && self.batches.is_none() && !self.has_run_query;
+        self.has_run_query = true;
         if let Some(sets_count) = self.deletes_all.take() {
             let query = Query { lake, snapshot, nested: nested.clone(), order: Order::default(), needs_values: false };
             nested.excluded = query.open((node, plan), &self.conditions).whole_files()?;
             let deleted = whole_files::delete(table, lake, &mut nested.excluded, estate)?;
+            self.deleted_unread += deleted;
             if deleted > 0 {
                 // SAFETY: the node is running, and the conditions are its own.
                 unsafe { crate::rollup::writes::note_matches(node.scan_state(), &self.conditions) };
@@ -387,9 +406,8 @@ impl ColdRows {
             }
             Phase::Start | Phase::Done => None,
         };
-        match found {
-            Some(_) => self.count += 1,
-            None => self.switch_to(Phase::Done),
+        if found.is_none() {
+            self.switch_to(Phase::Done);
         }
         Ok(found)
     }

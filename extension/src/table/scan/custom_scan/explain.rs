@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 use super::{
     cold_rows::ColdRows,
     plan::{Plan, SeekPlan},
-    requests::with_request,
+    requests::{needs_only_values, with_request},
     table_scan::TableScan,
 };
 use crate::{
@@ -73,7 +73,10 @@ pub fn cold_rows((node, plan): (TableScan, &Plan), cold: &ColdRows, output: &Out
     if seek.is_none() || cold.has_run_query {
         let order = Order { keys: &plan.order, first_batch: plan.first_batch };
         // SAFETY: the request has new parameters and the snapshot of the executor.
-        let explain = |request: Request| unsafe { ColdScan::explain(&lake, &request, order, out) };
+        let explain = |mut request: Request| unsafe {
+            request.nested.needs_only_values = needs_only_values((node, plan));
+            ColdScan::explain(&lake, &request, order, out)
+        };
         // SAFETY: the output is appended to a buffer that exists already.
         unsafe { with_request((node, plan), (&cold.conditions, false), explain) };
     }

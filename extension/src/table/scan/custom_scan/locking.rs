@@ -46,7 +46,7 @@ pub fn at_start(
     cold: &mut ColdRows,
 ) -> Result<()> {
     if !lake.is_tier() || lake.holds_rows() {
-        return await_bulk_write((node, plan), lake, &cold.conditions).and_then(|()| lake.lock_rows());
+        return await_bulk_write((node, plan), lake, cold).and_then(|()| lake.lock_rows());
     }
     lake.lock_hot_tids();
     cold.lacks_lock = true;
@@ -79,12 +79,13 @@ pub fn at_start(
     if cold.lacks_lock {
         return Ok(());
     }
-    await_bulk_write((node, plan), lake, &cold.conditions).and_then(|()| lake.lock_rows())
+    await_bulk_write((node, plan), lake, cold).and_then(|()| lake.lock_rows())
 }
 
 /// Waits for a bulk write that has locked one of the statement's rows, before the statement takes the lock that excludes
 /// drains. If it waited with that lock, the write could not reach the lake, and would move all its rows to the delta.
-fn await_bulk_write((node, plan): (TableScan, &Plan), lake: &Rc<Lake>, conditions: &[Tree<'static>]) -> Result<()> {
+fn await_bulk_write((node, plan): (TableScan, &Plan), lake: &Rc<Lake>, cold: &ColdRows) -> Result<()> {
+    let conditions = &cold.conditions;
     let can_restart = !lake.holds_rows() && !xact::uses_transaction_snapshot() && !node.estate().is_rechecking();
     // SAFETY: the answer is a boolean.
     let has_writer = || unsafe { in_temporary_context(|| lock_bitmaps::has_writer(lake.delta)) };
@@ -92,7 +93,8 @@ fn await_bulk_write((node, plan): (TableScan, &Plan), lake: &Rc<Lake>, condition
     {
         return Ok(());
     }
-    let rows = requests::matching_rows((node, plan), (lake, node.snapshot()), conditions, PREVIEW_ROWS)?;
+    let rows =
+        requests::matching_rows((node, plan), (lake, node.snapshot()), conditions, (PREVIEW_ROWS, &cold.nested.work))?;
     let holder_of = |id| rowid::resolve(id, |file, position| lock_bitmaps::holder(lake.delta, file, position));
     // SAFETY: the result has only numbers.
     if let Some(holder) = unsafe { in_temporary_context(|| rows.into_iter().find_map(holder_of)) } {

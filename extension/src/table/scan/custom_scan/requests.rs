@@ -16,9 +16,11 @@ use crate::{
         executor::{Expression, Filter},
         handles::Snapshot,
         memory::in_temporary_context,
+        portal,
         tree::{Tree, Walk},
         xact,
     },
+    scan::stream::Work,
     table::{
         indexes::reader::Reader,
         lake::Lake,
@@ -101,6 +103,20 @@ pub fn locks_found_row(plan: &Plan) -> bool {
     plan.index.is_some() && xact::is_serializable()
 }
 
+/// Whether the rows that the node returns can do without a TID and a tuple header.
+pub fn needs_only_values((node, plan): (TableScan, &Plan)) -> bool {
+    let planned = node.plan_state().plan();
+    let is_header_field = |found: Tree| {
+        let number = found.downcast::<pg_sys::Var>().map_or(0, |var| i32::from(var.varattno()));
+        number < 0 && number != pg_sys::TableOidAttributeNumber
+    };
+    !(plan.is_fetched_again
+        || locks_found_row(plan)
+        || planned.targetlist().has_node(is_header_field)
+        || planned.qual().has_node(is_header_field)
+        || portal::runs_cursor(node.estate().as_ptr()))
+}
+
 /// Opens the plan's index, if it can be used.
 pub fn open_index(
     (node, plan): (TableScan, &Plan),
@@ -121,12 +137,13 @@ pub fn matching_rows(
     (node, plan): (TableScan, &Plan),
     (lake, snapshot): (&Rc<Lake>, Snapshot<'static>),
     conditions: &[Tree<'static>],
-    count: usize,
+    (count, work): (usize, &Option<Work>),
 ) -> Result<Vec<u64>> {
+    let nested = || Nested { work: work.clone(), ..Nested::default() };
     let (slot, mut found) = (node.slot(), Vec::new());
     let search = || {
         let mut is_complete = false;
-        if let Some(mut rows) = open_index((node, plan), (lake, snapshot), conditions, Nested::default())? {
+        if let Some(mut rows) = open_index((node, plan), (lake, snapshot), conditions, nested())? {
             // SAFETY: the conditions belong to the node, and the filter is used only within the temporary context.
             let filter = unsafe { Filter::new(conditions.iter().copied(), node.plan_state(), node.context()) };
             is_complete = rows.start(node, None, false)?;
@@ -141,7 +158,7 @@ pub fn matching_rows(
         }
         if !is_complete {
             let order = Order { keys: &[], first_batch: count as i64 };
-            let query = Query { lake, snapshot, nested: Nested::default(), order, needs_values: false };
+            let query = Query { lake, snapshot, nested: nested(), order, needs_values: false };
             let mut scan = query.open((node, plan), conditions);
             found = std::iter::from_fn(|| scan.next(slot).transpose()).take(count).collect::<Result<_>>()?;
             scan.close();
