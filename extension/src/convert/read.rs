@@ -244,8 +244,26 @@ fn same_layout(array: &ArrayRef, ty: ColumnType) -> bool {
 
 /// Parses the canonical 36-character form.
 fn uuid(text: &str) -> Option<[u8; 16]> {
-    let mut out = [0u8; 16];
-    hex::decode_to_slice(text.replace('-', ""), &mut out).ok().map(|()| out)
+    /// The value of each hexadecimal digit. Any other byte has the upper bits set.
+    const DIGITS: [u8; 256] = {
+        let (mut all, mut byte) = ([u8::MAX; 256], 0);
+        while byte < all.len() {
+            if let Some(digit) = (byte as u8 as char).to_digit(16) {
+                all[byte] = digit as u8;
+            }
+            byte += 1;
+        }
+        all
+    };
+    const STARTS: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
+    let text: &[u8; 36] = text.as_bytes().try_into().ok()?;
+    let mut all_bits = 0;
+    let bytes = STARTS.map(|at| {
+        let (high, low) = (DIGITS[usize::from(text[at])], DIGITS[usize::from(text[at + 1])]);
+        all_bits |= high | low;
+        high << 4 | low
+    });
+    (all_bits < 16 && [8, 13, 18, 23].iter().all(|at| text[*at] == b'-')).then_some(bytes)
 }
 
 /// PostgreSQL text cannot hold U+0000, which other writers of the lake may have stored.
