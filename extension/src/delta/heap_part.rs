@@ -9,7 +9,8 @@ use crate::{
     error::Result,
     pg::{
         catalog,
-        handles::{OpenRel, Rel, Slot, Snapshot, Tuple},
+        dead_pages::{self, LivePages},
+        handles::{OpenRel, OwnedSlot, Rel, Slot, Snapshot, Tuple},
         interrupts, locks, portal,
         scans::HeapScan,
         xact,
@@ -135,6 +136,30 @@ pub fn for_each(table: Rel<'_>, snapshot: Snapshot<'_>, mut visit: impl FnMut(Sl
     Ok(())
 }
 
+/// Like [`for_each`], but skips the pages that are known to be dead.
+pub fn for_each_in_live_pages(
+    table: Rel<'_>,
+    snapshot: Snapshot<'_>,
+    mut visit: impl FnMut(Slot<'_>) -> Result<()>,
+) -> Result<()> {
+    let (scan, slot) = (HeapScan::begin(table, snapshot), OwnedSlot::for_table(table));
+    // SAFETY: the scan is new, and the slot was made for its table.
+    unsafe {
+        let mut pages = LivePages::new(scan.as_ptr());
+        while pages.next(slot.get()) {
+            interrupts::serve();
+            visit(slot.get())?;
+        }
+    }
+    Ok(())
+}
+
+/// Finds the pages that drains have emptied, so that no statement has to. The caller has locked the table.
+pub fn find_dead_pages(table: pg_sys::Oid) {
+    let scan = |table: Rel<'_>| xact::with_newest_snapshot(|newest| for_each_in_live_pages(table, newest, |_| Ok(())));
+    _ = catalog::with_relation(table, pg_sys::NoLock, scan);
+}
+
 /// Inserts a row without index entries. The result has its TID, and its size before any value was toasted.
 ///
 /// # Safety
@@ -146,6 +171,7 @@ pub unsafe fn insert<'a>(table: Rel<'a>, row: Slot<'_>, command: u32, options: u
     unsafe {
         let tuple = pg_sys::heap_form_tuple(table.descriptor().as_ptr(), values, nulls);
         pg_sys::heap_insert(table.as_ptr(), tuple, command, options as i32, std::ptr::null_mut());
+        dead_pages::note_row(table, (*tuple).t_self);
         Tuple::new(tuple, table.descriptor())
     }
 }

@@ -89,7 +89,7 @@ impl Overlay {
 
     fn send_rows(table: Rel<'_>, snapshot: Snapshot<'_>, view: &View) -> Result<Option<Rows>> {
         let mut rows = RowBatches::new(targets(table, |_| true)?, false);
-        heap_part::for_each(table, snapshot, |row| {
+        heap_part::for_each_in_live_pages(table, snapshot, |row| {
             match view.has_original(row.tid()) || stand_ins::hide(row, snapshot) {
                 true => Ok(()),
                 false => rows.add(row),

@@ -12,6 +12,7 @@ use crate::{
     engine::rowid,
     error::OrRaise,
     pg::{
+        dead_pages::LivePages,
         expressions,
         handles::{Rel, Slot, Snapshot},
         interrupts,
@@ -34,6 +35,7 @@ pub struct Rows {
 struct Open {
     delta: Rel<'static>,
     scan: pg_sys::TableScanDesc,
+    pages: LivePages,
     slot: Slot<'static>,
     column_map: Vec<(usize, usize)>,
 }
@@ -57,7 +59,7 @@ impl Rows {
         let open = self.open.get_or_insert_with(|| unsafe { Open::new(source, node, keys) });
         // SAFETY: the scan is open, and its slot keeps each row until the next call. The column map was built for both slots.
         unsafe {
-            while pg_sys::heap_getnextslot(open.scan, pg_sys::ScanDirection::ForwardScanDirection, open.slot.as_ptr()) {
+            while open.pages.next(open.slot) {
                 interrupts::serve();
                 open.slot.deform_all();
                 if self.view.has_original(open.slot.tid())
@@ -102,7 +104,7 @@ impl Open {
             require_same_types(foreign_table, delta, &column_map).or_raise();
             let scan = heap_part::begin_scan(delta, estate.snapshot(), &mut keys(&column_map));
             let slot = Slot::new(pg_sys::table_slot_create(delta.as_ptr(), std::ptr::null_mut()));
-            Self { delta, scan, slot, column_map }
+            Self { delta, scan, pages: LivePages::new(scan), slot, column_map }
         })
     }
 }

@@ -60,11 +60,16 @@ pub fn content(delta: Oid) -> Content {
     }
     let name = (catalog::relation_kind(delta) != 0).then(|| catalog::schema_and_name(delta).1);
     let entry = name.and_then(|name| registry::entry(|entry| entry.foreign_name == name));
-    match entry.map(|entry| Table::describe(entry, None)).filter(|table| table.is_on_path_wal) {
-        Some(_) if !heap_part::awaiting_drain(delta).is_none_or(locks::try_relation_to_read) => Content::Unknown,
-        Some(table) if shmem::owes_mark(delta) || search::awaits_drain(delta) => {
-            Content::Rows(pgrx::spi::quote_qualified_identifier(&table.schema, &table.table))
-        }
-        _ => Content::Nothing,
+    let Some(table) = entry.map(|entry| Table::describe(entry, None)).filter(|table| table.is_on_path_wal) else {
+        return Content::Nothing;
+    };
+    match heap_part::awaiting_drain(delta) {
+        Some(part) if !locks::try_relation_to_read(part) => return Content::Unknown,
+        Some(part) => heap_part::find_dead_pages(part),
+        None => {}
+    }
+    match shmem::owes_mark(delta) || search::awaits_drain(delta) {
+        true => Content::Rows(pgrx::spi::quote_qualified_identifier(&table.schema, &table.table)),
+        false => Content::Nothing,
     }
 }

@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use pgrx::{IntoDatum, PgMemoryContexts, pg_sys};
 
 use super::{
+    dead_pages,
     handles::{Field, Rel, Slot, Snapshot, Tuple},
     statistics::{self, Counter},
     tree::Tree,
@@ -120,6 +121,7 @@ pub unsafe fn insert_moved(table: Rel<'_>, tuple: pg_sys::HeapTuple) {
     // SAFETY: the arguments are valid.
     unsafe {
         pg_sys::heap_insert(table.as_ptr(), tuple, pg_sys::GetCurrentCommandId(true), options, std::ptr::null_mut());
+        dead_pages::note_row(table, (*tuple).t_self);
         statistics::count(table, Counter::Inserted, -1);
     }
 }

@@ -15,6 +15,7 @@ pub mod collation;
 pub mod compat;
 pub mod compiled;
 pub mod config;
+pub mod dead_pages;
 pub mod deadline;
 pub mod empty_pages;
 pub mod exact_text;

@@ -16,6 +16,7 @@ use crate::{
     engine::rewrite,
     error::OrRaise,
     pg::{
+        dead_pages,
         handles::{Rel, Slot},
         internals,
         memory::in_temporary_context,
@@ -97,6 +98,12 @@ pub(super) unsafe extern "C-unwind" fn before_write(table: Rel<'_>, rows: &[Slot
     index_routine::prepare(table);
 }
 
+/// Notes rows that the heap part has just stored.
+fn note_stored(table: Rel<'_>, rows: &[Slot<'_>]) {
+    rows.iter().for_each(|row| dead_pages::note_row(table, row.tid()));
+    capture::note_new(table, rows);
+}
+
 pub unsafe extern "C-unwind" fn insert(
     table: Relation,
     slot: *mut TupleTableSlot,
@@ -112,7 +119,7 @@ pub unsafe extern "C-unwind" fn insert(
         if collect_rows(opened, rows, command, null_mut()) == 0 {
             before_write(opened, rows, null_mut());
             heap!(tuple_insert(table, slot, command, options, bulk));
-            capture::note_new(opened, rows);
+            note_stored(opened, rows);
         }
     }
 }
@@ -132,7 +139,7 @@ pub unsafe extern "C-unwind" fn insert_speculative(
         before_write(opened, rows, null_mut());
         rollups::note_new(opened, rows);
         heap!(tuple_insert_speculative(table, slot, command, options, bulk, token));
-        capture::note_new(opened, rows);
+        note_stored(opened, rows);
     }
 }
 
@@ -155,7 +162,7 @@ pub unsafe extern "C-unwind" fn insert_many(
         if !rest.is_empty() {
             before_write(opened, rest, batch);
             heap!(multi_insert(table, slots.add(taken), rest.len() as i32, command, options, bulk));
-            capture::note_new(opened, rest);
+            note_stored(opened, rest);
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     delta::{self, bulk::View, heap_part, stand_ins},
     pg::{
         compat,
+        dead_pages::LivePages,
         executor::{Expression, Filter},
         functions,
         handles::{Rel, Slot, Snapshot},
@@ -22,7 +23,7 @@ use crate::{
 
 enum Phase {
     Start,
-    Sequential(pg_sys::TableScanDesc),
+    Sequential(pg_sys::TableScanDesc, LivePages),
     Index,
     /// A preview has found the only row with the key.
     Found(pg_sys::ItemPointerData),
@@ -125,7 +126,7 @@ impl HeapRows {
     }
 
     fn switch_to(&mut self, phase: Phase) {
-        if let Phase::Sequential(scan) = std::mem::replace(&mut self.phase, phase) {
+        if let Phase::Sequential(scan, _) = std::mem::replace(&mut self.phase, phase) {
             // SAFETY: the scan was begun when its phase was entered, and is ended once.
             unsafe { pg_sys::heap_endscan(scan) };
         }
@@ -141,7 +142,10 @@ impl HeapRows {
             (None, None) => {
                 serializable::read(node.table(), None, node.snapshot());
                 // SAFETY: the table and the snapshot outlive the scan.
-                Phase::Sequential(unsafe { heap_part::begin_scan(node.table(), node.snapshot(), &mut []) })
+                unsafe {
+                    let scan = heap_part::begin_scan(node.table(), node.snapshot(), &mut []);
+                    Phase::Sequential(scan, LivePages::new(scan))
+                }
             }
         }
     }
@@ -149,15 +153,18 @@ impl HeapRows {
     /// Returns the next row, which is in the scan slot of the node or of its child.
     pub fn next(&mut self, node: TableScan, view: &View) -> Option<Slot<'static>> {
         let (slot, forward) = (node.slot(), pg_sys::ScanDirection::ForwardScanDirection);
-        if matches!(self.phase, Phase::Start) {
-            self.phase = self.start(node);
+        match self.phase {
+            Phase::Start => self.phase = self.start(node),
+            // The node asks again before each cold row.
+            Phase::Done => return None,
+            _ => {}
         }
         // SAFETY: each scan was begun when its phase was entered, and the slot can hold a heap tuple in a buffer.
         let found = unsafe {
             match self.phase {
-                Phase::Sequential(scan) => {
+                Phase::Sequential(scan, ref mut pages) => {
                     let snapshot = Snapshot::new((*scan).rs_snapshot);
-                    std::iter::from_fn(|| pg_sys::heap_getnextslot(scan, forward, slot.as_ptr()).then_some(slot))
+                    std::iter::from_fn(|| pages.next(slot).then_some(slot))
                         .find(|row| !view.has_original(row.tid()) && !stand_ins::hide(*row, snapshot))
                 }
                 Phase::Index => {

@@ -1,0 +1,229 @@
+//! Lets scans of a heap part skip the pages that drains and passes have emptied. VACUUM returns those pages late or never.
+//!
+//! Shared memory has a slot for each *extent* of a table. A scan that has found no row in an extent checks whether any snapshot
+//! could, and if not, leaves the extent's tag in its slot. Whoever stores a row clears the slot afterward, and so before the
+//! row becomes visible. **Every write to a heap part must therefore call [`note_row`].**
+//!
+//! The check first claims the slot, and leaves the tag only if its claim is still there. It thus either finds a new row on
+//! its page, or the writer finds the claim or the tag. Extents may share a slot, which only makes scans read more.
+//!
+//! Replay clears no slot, so a standby reads all pages. Drains do too.
+
+use std::{
+    ops::Range,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+};
+
+use pgrx::{
+    PGRXSharedMemory, PgAtomic,
+    itemptr::item_pointer_get_both,
+    pg_sys::{self, BlockNumber, ScanOptions},
+};
+
+use super::{
+    handles::{Rel, Slot, Snapshot},
+    interrupts, io, predicate, process, tuples, xact,
+};
+
+const EXTENT_BLOCKS: BlockNumber = 32;
+/// This many slots cover 8 GiB.
+const SLOT_COUNT: usize = 1 << 15;
+/// A slot without this bit holds zero, or the ID of the process that has claimed it.
+const IS_TAG: u64 = 1 << 63;
+
+struct Slots([AtomicU64; SLOT_COUNT]);
+
+// SAFETY: the struct is plain data without pointers into process-local memory.
+unsafe impl PGRXSharedMemory for Slots {}
+
+// SAFETY: no other shared memory object has this name.
+static SLOTS: PgAtomic<Slots> = unsafe { PgAtomic::new(c"coldfront dead pages") };
+
+/// Requests the shared memory. Runs once, when the library is loaded.
+#[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
+pub fn init() {
+    pgrx::pg_shmem_init!(SLOTS = Slots([const { AtomicU64::new(0) }; SLOT_COUNT]));
+}
+
+fn slot_of(table: pg_sys::Oid, extent: u32) -> &'static AtomicU64 {
+    let name = u64::from(process::database().to_u32()) << 32 | u64::from(table.to_u32());
+    let first = name.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLOT_COUNT.ilog2());
+    &SLOTS.get().0[(first as usize + extent as usize) % SLOT_COUNT]
+}
+
+/// Notes a row that has just been stored. It raises no error.
+pub fn note_row(table: Rel<'_>, at: pg_sys::ItemPointerData) {
+    let slot = slot_of(table.oid(), item_pointer_get_both(at).0 / EXTENT_BLOCKS);
+    if slot.load(SeqCst) != 0 {
+        slot.store(0, SeqCst);
+    }
+}
+
+/// Returns the tag of a table's first extent. It depends on the version of the table's row in `pg_class`, which changes with its
+/// file and with its access method. While it is a heap table, nobody notes its rows.
+fn first_tag(table: Rel<'_>) -> Option<u64> {
+    // SAFETY: the row is pinned until it is released.
+    let (xmin, (block, offset)) = unsafe {
+        let class = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.oid().into()).as_mut()?;
+        let version = ((*class.t_data).t_choice.t_heap.t_xmin.into_inner(), item_pointer_get_both(class.t_self));
+        pg_sys::ReleaseSysCache(class);
+        version
+    };
+    let file = table.read(|table| table.rd_locator.relNumber);
+    let identity = [process::database().to_u32(), table.oid().to_u32(), file.to_u32(), xmin, block, offset.into()];
+    Some(io::hash(&identity.map(u32::to_le_bytes).concat()))
+}
+
+fn tag_of(first_tag: u64, extent: u32) -> u64 {
+    first_tag.wrapping_add(extent.into()) | IS_TAG
+}
+
+/// Whether no snapshot sees a row of a page, or ever will.
+fn is_dead(table: Rel<'_>, block: BlockNumber, strategy: pg_sys::BufferAccessStrategy) -> bool {
+    interrupts::serve();
+    // SAFETY: the page is locked while its rows are read, and each is described as a scan would describe it.
+    unsafe {
+        let (snapshot_type, vistest) =
+            (pg_sys::SnapshotType::SNAPSHOT_NON_VACUUMABLE, pg_sys::GlobalVisTestFor(table.as_ptr()));
+        let mut needed = pg_sys::SnapshotData { snapshot_type, vistest, ..Default::default() };
+        let (fork, mode) = (pg_sys::ForkNumber::MAIN_FORKNUM, pg_sys::ReadBufferMode::RBM_NORMAL);
+        let buffer = pg_sys::ReadBufferExtended(table.as_ptr(), fork, block, mode, strategy);
+        pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
+        let page = pg_sys::BufferGetPage(buffer);
+        let items =
+            (*page.cast::<pg_sys::PageHeaderData>()).pd_linp.as_slice(pg_sys::PageGetMaxOffsetNumber(page).into());
+        let has_row =
+            items.iter().zip(1..).filter(|(item, _)| item.lp_flags() == pg_sys::LP_NORMAL).any(|(item, offset)| {
+                let mut row = pg_sys::HeapTupleData {
+                    t_len: item.lp_len(),
+                    t_self: tuples::pointer(block, offset),
+                    t_tableOid: table.oid(),
+                    t_data: page.add(item.lp_off() as usize).cast(),
+                };
+                pg_sys::HeapTupleSatisfiesVisibility(&raw mut row, &raw mut needed, buffer)
+            });
+        pg_sys::UnlockReleaseBuffer(buffer);
+        !has_row
+    }
+}
+
+/// Continues a sequential scan of a heap part, skips its dead extents, and finds further ones.
+pub struct LivePages {
+    scan: pg_sys::TableScanDesc,
+    /// `None` if the scan reads all pages.
+    first_tag: Option<u64>,
+    /// The blocks of the current range that follow the last row.
+    unseen: Range<BlockNumber>,
+    later_ranges: std::vec::IntoIter<Range<BlockNumber>>,
+}
+
+impl LivePages {
+    /// # Safety
+    /// Heap has begun this scan, which is not parallel, has returned no row, and outlives the result.
+    pub unsafe fn new(scan: pg_sys::TableScanDesc) -> Self {
+        // SAFETY: the scan is one of heap's, and has a table and a snapshot.
+        let (table, snapshot, unseen) = unsafe {
+            let heap = &*scan.cast::<pg_sys::HeapScanDescData>();
+            (Rel::new((*scan).rs_rd), Snapshot::new((*scan).rs_snapshot), heap.rs_startblock..heap.rs_nblocks)
+        };
+        let blocks = unseen.end;
+        // A serializable transaction has to meet a row that is stored but not yet noted, to know of the conflict.
+        let may_skip = blocks >= EXTENT_BLOCKS
+            && table.class().relam != pg_sys::HEAP_TABLE_AM_OID
+            && snapshot.is_mvcc()
+            && !predicate::is_tracked(snapshot)
+            && !xact::is_on_standby();
+        let first_tag = may_skip.then(|| first_tag(table)).flatten();
+        let mut pages = Self { scan, first_tag, unseen, later_ranges: Default::default() };
+        let Some(first_tag) = first_tag else { return pages };
+        let is_dead = |extent: &u32| slot_of(table.oid(), *extent).load(SeqCst) == tag_of(first_tag, *extent);
+        let (mut ranges, mut start) = (Vec::new(), 0);
+        for first in (0..blocks / EXTENT_BLOCKS).filter(is_dead).map(|extent| extent * EXTENT_BLOCKS) {
+            ranges.extend((start < first).then_some(start..first));
+            start = first + EXTENT_BLOCKS;
+        }
+        if start > 0 {
+            ranges.extend((start < blocks).then_some(start..blocks));
+            pages.later_ranges = ranges.into_iter();
+            let first = pages.later_ranges.next().unwrap_or(0..0);
+            pages.limit_to(first);
+        }
+        pages
+    }
+
+    fn limit_to(&mut self, range: Range<BlockNumber>) {
+        // SAFETY: the scan has just begun or begun again, and has these blocks. With limits, it cannot join other scans.
+        unsafe {
+            (*self.scan).rs_flags &= !ScanOptions::SO_ALLOW_SYNC;
+            pg_sys::heap_setscanlimits(self.scan, range.start, range.end - range.start);
+        }
+        self.unseen = range;
+    }
+
+    /// Stores the next row, or returns false at the end.
+    ///
+    /// # Safety
+    /// The slot has the table's row type, and can hold a tuple in a buffer.
+    #[inline]
+    pub unsafe fn next(&mut self, slot: Slot<'_>) -> bool {
+        // SAFETY: the scan is open, and the slot suits it.
+        while !unsafe {
+            pg_sys::heap_getnextslot(self.scan, pg_sys::ScanDirection::ForwardScanDirection, slot.as_ptr())
+        } {
+            if !self.begin_next_range() {
+                return false;
+            }
+        }
+        let block = item_pointer_get_both(slot.tid()).0;
+        if block + 1 != self.unseen.start {
+            self.reach(block);
+        }
+        true
+    }
+
+    fn reach(&mut self, block: BlockNumber) {
+        if block < self.unseen.start {
+            // A scan that has joined another one in the middle of the table goes on at its start.
+            // SAFETY: the scan is one of heap's.
+            self.unseen.end = unsafe { (*self.scan.cast::<pg_sys::HeapScanDescData>()).rs_startblock };
+        }
+        self.examine(self.unseen.start..block);
+        self.unseen.start = block + 1;
+    }
+
+    fn begin_next_range(&mut self) -> bool {
+        let rest = std::mem::take(&mut self.unseen);
+        self.examine(rest);
+        let Some(range) = self.later_ranges.next() else { return false };
+        // SAFETY: the scan is open, and keeps its keys. The flag would only count it once more in the table's statistics.
+        unsafe {
+            let flags = (*self.scan).rs_flags;
+            (*self.scan).rs_flags &= !ScanOptions::SO_TYPE_SEQSCAN;
+            pg_sys::heap_rescan(self.scan, std::ptr::null_mut(), false, false, false, false);
+            (*self.scan).rs_flags = flags;
+        }
+        self.limit_to(range);
+        true
+    }
+
+    /// Tags the dead extents among blocks in which the scan has found no row.
+    fn examine(&self, blocks: Range<BlockNumber>) {
+        let Some(first_tag) = self.first_tag else { return };
+        // SAFETY: the scan is one of heap's, and has its table open.
+        let (table, strategy) =
+            unsafe { (Rel::new((*self.scan).rs_rd), (*self.scan.cast::<pg_sys::HeapScanDescData>()).rs_strategy) };
+        for extent in blocks.start.div_ceil(EXTENT_BLOCKS)..blocks.end / EXTENT_BLOCKS {
+            let (slot, tag) = (slot_of(table.oid(), extent), tag_of(first_tag, extent));
+            if slot.load(SeqCst) == tag {
+                continue;
+            }
+            // SAFETY: the variable belongs to this process.
+            let claim = unsafe { pg_sys::MyProcPid }.cast_unsigned().into();
+            slot.store(claim, SeqCst);
+            let first = extent * EXTENT_BLOCKS;
+            if (first..first + EXTENT_BLOCKS).all(|block| is_dead(table, block, strategy)) {
+                _ = slot.compare_exchange(claim, tag, SeqCst, SeqCst);
+            }
+        }
+    }
+}
