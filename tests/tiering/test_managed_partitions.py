@@ -468,6 +468,29 @@ def test_a_query_on_recent_rows_asks_the_engine_nothing(tables, db, sql):
     assert rows(db, sql, "by_rows") == rows(db, sql, "heap")
 
 
+def test_a_lookup_without_the_time_asks_only_the_partition_that_can_have_its_key(bare, tables, db):
+    def asked(key):
+        sql = f"SELECT * FROM @ WHERE id = {key}"
+        # A session keeps the summaries that it has read.
+        with connect(bare) as new:
+            assert rows(new, sql, "by_rows") == rows(new, sql, "heap")
+            return [node["Relation Name"] for node in nodes(new, sql) if node.get("Engine Bytes")]
+
+    first, last = db.execute("SELECT min(id), max(id) FROM heap_2").fetchone()
+    assert asked(first) == asked(last) == ["by_rows_2"]
+    # A summary of an earlier release gets its lower bound, and a pass lowers that.
+    with bare.connect() as admin:
+        admin.execute("""UPDATE coldfront.lake_summary SET columns = regexp_replace(columns, '"least":.*?]],', '') WHERE iceberg_table ~ 'by_rows_0'""")
+        assert asked(first) == ["by_rows_0", "by_rows_2"]
+        admin.execute("SELECT coldfront._refresh_summary(coldfront._table_ref('public', 'by_rows_0'))")
+    assert asked(first) == ["by_rows_2"]
+    negate = "UPDATE by_rows SET id = -id WHERE abs(id) = 13000; UPDATE heap SET id = -id WHERE abs(id) = 13000"
+    db.execute(negate)
+    db.execute("CALL coldfront.archive_now('by_rows')")
+    assert asked(-13000) == ["by_rows_0"]
+    db.execute(negate)
+
+
 def test_a_cached_plan_reads_the_partitions_that_it_did_not_expect(tables, db):
     db.execute("SET plan_cache_mode = force_generic_plan; SET app.days = 300")
     for table in "heap", "by_rows":

@@ -62,12 +62,15 @@ pub struct Column {
     pub attribute: i16,
     pub ty: u32,
     /// No value is greater than this one. It is absent if the column has only NULLs.
-    pub greatest: Option<Greatest>,
+    pub greatest: Option<Extreme>,
+    /// No value is less than this one. Only some columns of partitions have it, and earlier releases did not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub least: Option<Extreme>,
     pub has_nulls: bool,
 }
 
 /// A value's literal in the engine, and its datum or the bytes of a uuid.
-pub type Greatest = (String, [u64; 2]);
+pub type Extreme = (String, [u64; 2]);
 
 /// A summary, and whether it covers the current state.
 pub type Found = Option<(Rc<Summary>, bool)>;

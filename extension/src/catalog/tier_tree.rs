@@ -123,6 +123,11 @@ impl Cutoff {
         Some(Self { key, ty, value })
     }
 
+    /// Returns a bound at a value of a column, in the form that [`Self::above`] takes.
+    pub fn at_value(key: i16, ty: pg_sys::Oid, value: [u64; 2]) -> Self {
+        Self { key, ty, value }
+    }
+
     /// Returns another bound for the same column.
     pub fn at(&self, literal: &str) -> Self {
         Self::parse(self.key, self.ty, literal)

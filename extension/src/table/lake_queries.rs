@@ -6,7 +6,7 @@ use pgrx::pg_sys;
 
 use super::lake::Lake;
 use crate::{
-    catalog::lake_summary::Greatest,
+    catalog::lake_summary::Extreme,
     engine::query,
     error::Result,
     fdw,
@@ -54,21 +54,31 @@ pub fn has_bound(ty: pg_sys::Oid) -> bool {
     [INT2OID, INT4OID, INT8OID, DATEOID, TIMESTAMPOID, TIMESTAMPTZOID, UUIDOID].contains(&ty)
 }
 
-/// Raises `greatest` to the greatest value of a column that [`has_bound`].
-pub fn raise(lake: &Lake, rows: Rows, column: &Output, greatest: &mut Option<Greatest>) -> Result<()> {
+#[derive(Clone, Copy)]
+pub enum End {
+    Least,
+    Greatest,
+}
+
+/// Moves a bound outward to the least or the greatest value of a column that [`has_bound`].
+pub fn widen(lake: &Lake, rows: Rows, column: &Output, end: End, bound: &mut Option<Extreme>) -> Result<()> {
+    let (beyond, aggregate, order) = match end {
+        End::Least => ("<", "min", "ASC"),
+        End::Greatest => (">", "max", "DESC"),
+    };
     let Output::Column { name, ty, .. } = column else { unreachable!("a table has no averages") };
     let (name, outputs) = (quote::ident(name), std::slice::from_ref(column));
     // The condition lets the engine skip the files that it has seen.
-    let above =
-        |(literal, _): &Greatest| format!("{name} > CAST({} AS {})", quote::literal(literal), ty.storage_type());
-    let condition = greatest.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), above);
-    // ALTER TABLE measures anew under its lock. The manifests have the maximum.
-    let is_in_manifests = greatest.is_none() && *ty != ColumnType::Uuid;
+    let outside =
+        |(literal, _): &Extreme| format!("{name} {beyond} CAST({} AS {})", quote::literal(literal), ty.storage_type());
+    let condition = bound.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), outside);
+    // ALTER TABLE measures anew under its lock. The manifests have both ends.
+    let is_in_manifests = bound.is_none() && *ty != ColumnType::Uuid;
     let source = match is_in_manifests {
-        true => format!("(SELECT max({name}) AS {name} FROM {})", lake.cold.table),
+        true => format!("(SELECT {aggregate}({name}) AS {name} FROM {})", lake.cold.table),
         false => lake.cold.table.to_string(),
     };
-    let top = format!("SELECT {name} FROM {source} WHERE {condition} ORDER BY 1 DESC LIMIT 1");
+    let top = format!("SELECT {name} FROM {source} WHERE {condition} ORDER BY 1 {order} LIMIT 1");
     let sql = format!("{}, CAST({name} AS VARCHAR) FROM ({top})", fdw::select_list(outputs, false));
     let keep = |found: &RecordBatch| {
         let (converted, literals) = (batch::convert(outputs, false, found)?, found.column(1).as_string::<i32>());
@@ -78,7 +88,7 @@ pub fn raise(lake: &Lake, rows: Rows, column: &Output, greatest: &mut Option<Gre
                 ColumnType::Uuid => unsafe { value.cast_mut_ptr::<[u64; 2]>().read_unaligned() },
                 _ => [value.value() as u64, 0],
             };
-            *greatest = Some((literals.value(0).to_owned(), bytes));
+            *bound = Some((literals.value(0).to_owned(), bytes));
         }
         Ok(())
     };

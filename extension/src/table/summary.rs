@@ -4,7 +4,10 @@
 //! is written in the transaction that commits the rows. If it were written afterward, a row with `id` 1001 could be
 //! cold while the bound was still 1000: a lookup would miss that row, and an INSERT could duplicate its key.
 //!
-//! Bounds only grow, so a measurement reads only the files that can raise them, and the latest summary also serves
+//! A partition that is tiered by rows also has lower bounds for its keys. A lookup without the time would otherwise ask the
+//! engine once for each later partition.
+//!
+//! Bounds only widen, so a measurement reads only the files that can move them, and the latest summary also serves
 //! older snapshots.
 
 use std::rc::Rc;
@@ -15,7 +18,7 @@ use pgrx::pg_sys;
 
 use super::{
     lake::Lake,
-    lake_queries::{self, Rows},
+    lake_queries::{self, End, Rows},
 };
 use crate::{
     catalog::{
@@ -60,6 +63,17 @@ pub(super) fn wanted_columns(lake: &Lake) -> Vec<(i16, pg_sys::Oid)> {
     wanted
 }
 
+fn wants_lower_bound(lake: &Lake, ty: pg_sys::Oid) -> bool {
+    lake.keeps_hot_rows
+        && [pg_sys::INT2OID, pg_sys::INT4OID, pg_sys::INT8OID, pg_sys::UUIDOID].contains(&ty)
+        && syscache::class(lake.table).is_some_and(|class| class.relispartition)
+}
+
+/// Whether a column was measured without the lower bound that it should have.
+pub(super) fn lacks_lower_bound(lake: &Lake, column: &Column) -> bool {
+    column.least.is_none() && column.greatest.is_some() && wants_lower_bound(lake, column.ty.into())
+}
+
 fn count(lake: &Lake, rows: Rows, source: &str) -> Result<i64> {
     let mut count = 0;
     let add = |found: &arrow_array::RecordBatch| {
@@ -88,14 +102,23 @@ fn measure(lake: &Lake, rows: Rows, former: &lake_summary::Found) -> Result<Summ
         let mut column =
             former.and_then(|(former, _)| former.columns.iter().find(is_same).cloned()).unwrap_or_else(|| {
                 summary.since = 0;
-                Column { attribute, ty: ty.to_u32(), greatest: None, has_nulls: false }
+                Column { attribute, ty: ty.to_u32(), greatest: None, least: None, has_nulls: false }
             });
+        if lacks_lower_bound(lake, &column) {
+            summary.since = 0;
+        }
+        let has_lower_bound = wants_lower_bound(lake, ty);
         if summary.rows > 0 {
-            lake_queries::raise(lake, rows, &output, &mut column.greatest)?;
+            lake_queries::widen(lake, rows, &output, End::Greatest, &mut column.greatest)?;
+            if has_lower_bound {
+                lake_queries::widen(lake, rows, &output, End::Least, &mut column.least)?;
+            }
             let name = quote::ident(&catalog::column_name(lake.table, attribute));
             let any_null = format!("(SELECT 1 FROM {table} WHERE {name} IS NULL LIMIT 1)");
             column.has_nulls = column.has_nulls || count(lake, rows, &any_null)? > 0;
         }
+        // Any value is a lower bound for a column that has none left.
+        column.least = column.least.take().or_else(|| column.greatest.clone()).filter(|_| has_lower_bound);
         summary.columns.push(column);
     }
     Ok(summary)
@@ -200,6 +223,7 @@ fn update(lake: &Lake) -> Result<()> {
     if let Some((former, true)) = &former
         && former.head == head
         && former.columns.iter().map(|column| (column.attribute, column.ty.into())).eq(wanted_columns(lake))
+        && !former.columns.iter().any(|column| lacks_lower_bound(lake, column))
     {
         return Ok(());
     }

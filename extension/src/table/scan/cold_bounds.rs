@@ -95,7 +95,9 @@ impl ColdBounds {
         }
         let is_complete = |summary: &Rc<Summary>| {
             let has = |(attribute, _): &(i16, _)| summary.columns.iter().any(|column| column.attribute == *attribute);
-            embedded::is_used() && summary::wanted_columns(lake).iter().all(has)
+            embedded::is_used()
+                && summary::wanted_columns(lake).iter().all(has)
+                && !summary.columns.iter().any(|column| summary::lacks_lower_bound(lake, column))
         };
         match self.summary.clone().filter(is_complete) {
             Some(summary) => _ = lake.complete_summary.replace(Some((summary, now))),
@@ -116,6 +118,13 @@ impl ColdBounds {
             Some(ColumnBound { above, has_nulls: column.has_nulls })
         });
         self.cutoff.map(|above| ColumnBound { above, has_nulls: false }).into_iter().chain(summarized)
+    }
+
+    /// Returns the bounds that no value of a column is below.
+    fn lower_bounds(&self) -> impl Iterator<Item = Cutoff> {
+        let columns = self.summary.iter().flat_map(|summary| &summary.columns);
+        columns
+            .filter_map(|column| Some(Cutoff::at_value(column.attribute, column.ty.into(), column.least.as_ref()?.1)))
     }
 
     pub fn of_column(&self, attribute: i16, ty: pg_sys::Oid) -> Option<ColumnBound> {
@@ -146,8 +155,9 @@ impl ColdBounds {
         }
         let all = as_list(conditions)?;
         let used = Set::of_attributes([(Some(all), relid)]);
-        let tested = self.columns().filter(|bound| used.has_attribute(bound.above.key.into()));
-        let mut needed = tested.filter_map(|bound| side_needs(bound.above, relid, true, all)).peekable();
+        let bounds = self.columns().map(|bound| (bound.above, true)).chain(self.lower_bounds().map(|it| (it, false)));
+        let tested = bounds.filter(|(bound, _)| used.has_attribute(bound.key.into()));
+        let mut needed = tested.filter_map(|(bound, is_below)| side_needs(bound, relid, is_below, all)).peekable();
         needed.peek().is_some().then(|| build.and(needed))
     }
 }
