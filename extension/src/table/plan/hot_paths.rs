@@ -14,6 +14,19 @@ pub fn uses_index(path: Tree<pg_sys::Path>) -> bool {
     matches!(path.pathtype(), Tag::T_IndexScan | Tag::T_IndexOnlyScan | Tag::T_BitmapHeapScan)
 }
 
+/// Whether a path reads a whole index. PostgreSQL has priced that for its order, or for not visiting the heap, which a child
+/// always does. Unless the order is needed, a sequential scan is faster.
+pub fn reads_whole_index(path: Tree<pg_sys::Path>) -> bool {
+    path.tag() == Tag::T_IndexPath && {
+        // SAFETY: the tag tells the struct, and such a path has its index.
+        let (path, index) = unsafe {
+            let path = &*path.as_ptr().cast::<pg_sys::IndexPath>();
+            (path, &*path.indexinfo)
+        };
+        path.indexclauses.is_null() && index.indpred.is_null()
+    }
+}
+
 /// Returns a path as one that fetches whole rows, if it uses an index or takes a sample.
 ///
 /// # Safety
