@@ -42,6 +42,8 @@ const PAGE_BYTE_COST: f64 = 0.0002;
 /// The limits of a page in a table with indexes.
 const PAGE_BYTES: f64 = 8192.0;
 const PAGE_ROWS: f64 = 8192.0;
+/// Rows up to this size are so cheap to fetch that a sorted scan takes more than it is likely to need.
+const NARROW_ROW_BYTES: f64 = 256.0;
 
 /// A value that a query reads, and each of its bytes.
 pub const READ_COST: f64 = 0.0005;
@@ -148,6 +150,12 @@ impl<'a> Prices<'a> {
 
     pub fn relid(&self) -> pg_sys::Index {
         self.rel.relid()
+    }
+
+    /// Returns how many rows a sorted scan can fetch ahead at little cost, up to `most`. Each wide row takes a page of its own.
+    pub fn spare_rows(&self, most: f64) -> f64 {
+        let bytes: f64 = self.columns.iter().filter(|it| it.is_output).map(|it| it.bytes).sum();
+        (most * NARROW_ROW_BYTES / bytes.max(NARROW_ROW_BYTES)).ceil()
     }
 
     /// Returns the share of the cold rows that satisfy conditions.
