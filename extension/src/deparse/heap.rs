@@ -2,7 +2,7 @@
 //! joined there, which avoids fetching all lake rows into PostgreSQL.
 //!
 //! Each table becomes a subquery with the columns that the statement uses and the conditions that restrict only that
-//! table. PostgreSQL plans it as an InitPlan, with indexes and partition pruning, and the scan reads that plan's rows.
+//! table. PostgreSQL plans it as an InitPlan, with indexes, partition pruning and the policies of row security, and the scan reads that plan's rows.
 //!
 //! If there are many rows, PostgreSQL's own plan may be preferred ([`crate::pushdown::fallback_plan`]). A value that
 //! the engine cannot represent causes a [`crate::pushdown::fallback`].
@@ -49,7 +49,7 @@ pub struct Heap<'a> {
     rows: Tree<'a, pg_sys::Query>,
 }
 
-impl Statement<'_> {
+impl<'a> Statement<'a> {
     /// Deparses a heap table in FROM.
     pub fn heap(&mut self, index: i32, alias: String, at: usize) -> Shippable<(Template, Source)> {
         let query = self.levels[at].query;
@@ -62,14 +62,22 @@ impl Statement<'_> {
         let Some(Tables { pages, columns }) = may_send.then(|| Tables::of(entry)).flatten() else {
             return not_shippable(format!("{name}, which is not in Iceberg"));
         };
+        // A real table with such a policy has not been replaced, and all its cold rows would travel both ways.
+        if table_rows::uses_column(entry.security_quals(), index, |attribute| attribute <= 0) {
+            return not_shippable(format!("a policy of {name} that uses a system column or the whole row"));
+        }
         let mut conditions = std::mem::take(&mut self.tier_conditions);
         conditions.extend(self.restrictions(index, at));
         // SAFETY: the conditions refer to the entry's relation with the index 1.
-        let rows = unsafe { select_rows(query, entry, conditions) };
+        let rows = unsafe { select_rows(query, index, conditions) };
         let is_hot = table_rows::has_only_hot_rows;
-        let is_same = |heap: &Heap| {
+        let policies =
+            |rows: Tree<'a, pg_sys::Query>| rows.builder().and(rows.entry(1).security_quals().iter().flatten());
+        let is_same = |heap: &Heap<'a>| {
             heap.relation == relation
                 && is_hot(heap.rows.entry(1)) == is_hot(entry)
+                // A view reads the table under the policies of its owner.
+                && policies(heap.rows).equals(policies(rows))
                 && heap.rows.jointree().zip(rows.jointree()).is_some_and(|(one, other)| one.equals(other))
         };
         // A table that is referenced several times with the same conditions is sent only once.
@@ -120,7 +128,7 @@ impl<'a> Heap<'a> {
     }
 
     pub fn is_filtered(&self) -> bool {
-        self.rows.where_clause().is_some()
+        self.rows.where_clause().is_some() || !self.rows.entry(1).security_quals().is_empty()
     }
 
     /// Returns the same table with one more condition, which has a subquery.
@@ -172,21 +180,24 @@ pub fn is_sent(subquery: &pg_sys::Query) -> bool {
     u32::try_from(subquery.queryId) == Ok(SENT_QUERY_ID)
 }
 
-/// Builds `SELECT FROM entry WHERE conditions`, which requires the same privileges as the entry does in `query`.
+/// Builds `SELECT FROM entry WHERE conditions`, which has the same privileges and policies as the entry `index` of `query`.
 ///
 /// # Safety
 /// The conditions refer to the entry's relation with the index 1.
 unsafe fn select_rows<'a>(
     query: Tree<'a, pg_sys::Query>,
-    entry: Tree<'a, pg_sys::RangeTblEntry>,
+    index: i32,
     conditions: Vec<Tree<'a>>,
 ) -> Tree<'a, pg_sys::Query> {
+    let entry = query.entry(index);
     // SAFETY: a relation in a join tree has an entry in the privileges of its query, and only copies are modified.
     unsafe {
         let privileges = node::copy(pg_sys::getRTEPermissionInfo(query.rteperminfos().as_ptr(), entry.as_ptr()));
         let entry = entry.copy().as_ptr();
         (*entry).perminfoindex = 1;
+        pg_sys::ChangeVarNodes((*entry).securityQuals.cast(), index, 1, 0);
         let rows = local_rows::select_from(entry);
+        (*rows).hasSubLinks = pg_sys::checkExprHasSubLink((*entry).securityQuals.cast());
         (*rows).rteperminfos = node::list([privileges]);
         if !conditions.is_empty() {
             (*(*rows).jointree).quals = query.builder().and(conditions).as_ptr();
@@ -235,14 +246,14 @@ impl Tables {
         } else {
             Vec::new()
         };
-        if kind == b'r' {
+        if matches!(kind, b'r' | b'm') {
             self.pages = self.pages.saturating_add(pages(opened.get()));
         }
         let columns = self.columns;
         drop(opened);
         let are_heaps = partitions.into_iter().all(|partition| self.add(partition));
         self.columns = columns;
-        are_heaps && matches!(kind, b'r' | b'p')
+        are_heaps && matches!(kind, b'r' | b'p' | b'm')
     }
 }
 

@@ -345,7 +345,7 @@ fn with_scale_columns(branch: Template, columns: &[Column], others: &[Column]) -
             }
             (ColumnScale::ByRow, _) => extra.push(&format!(", c{number}s")),
             (ColumnScale::Written { .. }, ColumnScale::Fixed) => {
-                let text = number::decimal_text(&Template::text(&format!("c{number}")), column.ty);
+                let text = number::packed(&Template::text(&format!("c{number}")));
                 extra.append(Template::format(&format!(", {{}} AS c{number}t"), &[&text]));
             }
             (ColumnScale::Written { .. }, _) => extra.push(&format!(", c{number}t")),
@@ -384,9 +384,6 @@ fn refuse_clauses(query: Tree<pg_sys::Query>, allows_sets: bool) -> Shippable<()
     }
     if query.has_target_srfs() && !allows_sets {
         return not_shippable("a set-returning function in the select list");
-    }
-    if query.has_row_security() {
-        return not_shippable("row security");
     }
     if !query.constraint_deps().is_empty() {
         return not_shippable("GROUP BY that relies on functional dependence on a primary key");

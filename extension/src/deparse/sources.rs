@@ -1,5 +1,7 @@
 //! Deparses the tables, joins and subqueries in FROM, and the subqueries in expressions.
 
+mod policies;
+
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
@@ -61,7 +63,14 @@ impl<'a> Statement<'a> {
                 }
                 self.reads_tier = true;
                 let columns = entry.column_names().len() as i16;
-                self.table(entry, alias, (1..=columns).collect())?
+                let mut implied = std::mem::take(&mut self.tier_conditions);
+                let (sql, source) = self.table(entry, alias, (1..=columns).collect())?;
+                if entry.security_quals().is_empty() {
+                    (sql, source)
+                } else {
+                    implied.extend(self.restrictions(index, at));
+                    (self.admitted_rows((sql, &own_alias), self.levels[at].query, implied, at)?, source)
+                }
             }
             pg_sys::RTEKind::RTE_RELATION => self.heap(index, alias, at)?,
             pg_sys::RTEKind::RTE_SUBQUERY => self.subquery_entry(entry, index, alias, at)?,
@@ -109,7 +118,12 @@ impl<'a> Statement<'a> {
             }
         } else if let Some((table, attributes)) = plain_view(subquery).filter(|(of, _)| is_foreign(*of)) {
             check_entry(table)?;
-            return self.table(table, alias, attributes);
+            let (sql, source) = self.table(table, alias.clone(), attributes.clone())?;
+            if table.security_quals().is_empty() {
+                return Ok((sql, source));
+            }
+            let implied = self.restrictions_of(&attributes, index, at);
+            return Ok((self.admitted_rows((sql, &alias), subquery, implied, at)?, source));
         }
         self.limit_outputs(subquery, &self.used_columns(self.levels[at].query, index));
         let (reads_tier, before) = (self.reads_tier, self.progress());
@@ -156,6 +170,9 @@ impl<'a> Statement<'a> {
         };
         if self.scanned.is_some() {
             return not_shippable("a subquery");
+        }
+        if let Some(value) = self.policy_value(link, at) {
+            return Ok(value);
         }
         self.sub_selects += 1;
         if link.sub_link_type() == pg_sys::SubLinkType::EXISTS_SUBLINK {
@@ -209,8 +226,8 @@ impl<'a> Statement<'a> {
 
 /// Rejects the range table entries that are never shippable.
 pub fn check_entry(entry: Tree<pg_sys::RangeTblEntry>) -> Shippable<()> {
-    if entry.security_barrier() || !entry.security_quals().is_empty() {
-        return not_shippable("a view with security_barrier, or row security");
+    if entry.security_barrier() || (entry.subquery().is_some() && !entry.security_quals().is_empty()) {
+        return not_shippable("a view with security_barrier");
     }
     if entry.tablesample().is_some() && time_travel::point(entry).is_none() {
         return not_shippable("TABLESAMPLE");

@@ -6,7 +6,7 @@ use crate::pg::{
     catalog,
     handles::{Rel, Stored as _},
     node,
-    tree::{Builder, Tree, Walk},
+    tree::{Builder, Step, Tree, Walk},
 };
 
 /// Returns a query on a relation with an empty select list. It needs no privileges, so its permission entry lasts only
@@ -85,6 +85,21 @@ pub fn generation_expression<'a>(_build: Builder<'a>, table: Rel<'_>, number: i1
         ((*collated).arg, (*collated).collOid, (*collated).location) = (found.cast(), collation, -1);
         Tree::new(collated.cast())
     }
+}
+
+/// Whether a policy of row security applies to cold rows anywhere in a query.
+pub fn has_policies(query: Tree<pg_sys::Query>) -> bool {
+    let is_restricted =
+        |entry: Tree<pg_sys::RangeTblEntry>| entry.relkind() == b'f' && !entry.security_quals().is_empty();
+    query.has_query(|inner| inner.rtable().iter().any(is_restricted))
+}
+
+/// Whether an expression uses a column of the range table entry `index` whose number passes a test, also in a subquery.
+pub fn uses_column<'a>(expression: impl Walk<'a>, index: i32, test: impl Fn(i16) -> bool) -> bool {
+    expression.walk(|found, depth| match found.downcast::<pg_sys::Var>() {
+        Some(var) if (var.varno(), var.varlevelsup()) == (index, depth) && test(var.varattno()) => Step::Found,
+        _ => Step::Into,
+    })
 }
 
 /// Makes an entry a subquery. Like that of a view, it keeps its relation for privileges, locks and invalidation.

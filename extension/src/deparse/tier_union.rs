@@ -72,7 +72,8 @@ impl<'a> Statement<'a> {
         let (sources, reads_tier) = (self.sources(), self.reads_tier);
         for side in tier::sides(entry.expect_subquery()).into_iter().flat_map(cold_partitions::queries) {
             let level = self.enter(side, Some(at));
-            self.tier_conditions = self.hot_conditions(&tiers.table, index, at);
+            let cold = tiers.table.cold_sides().iter().find(|cold| cold.relation == side.entry(1).relid());
+            self.tier_conditions = self.restrictions_of(&cold.unwrap_or(&tiers.table.hot).attributes, index, at);
             let body = self.body(level);
             self.tier_conditions.clear();
             let body = body?;
@@ -140,12 +141,13 @@ impl<'a> Statement<'a> {
             && sources().any(|source| matches!(source, Source::Tiers(tiers) if is_large(tiers)))
     }
 
-    /// Returns the restrictions of the union as conditions on the hot table.
-    fn hot_conditions(&self, table: &Tiered, index: i32, at: usize) -> Vec<Tree<'a>> {
+    /// Returns the restrictions of a subquery as conditions on the table that it reads. `attributes` has the column of that
+    /// table for each output.
+    pub(super) fn restrictions_of(&self, attributes: &[i16], index: i32, at: usize) -> Vec<Tree<'a>> {
         let conditions = self.restrictions(index, at);
         for var in conditions.iter().flat_map(|one| one.own_nodes::<pg_sys::Var>()) {
-            let (attribute, var) = (table.hot.attributes[var.varattno() as usize - 1], var.as_ptr());
-            // SAFETY: the conditions are copies, and the column has the same type in the hot table.
+            let (attribute, var) = (attributes[var.varattno() as usize - 1], var.as_ptr());
+            // SAFETY: the conditions are copies, and the column has the same type in the table.
             unsafe { ((*var).varattno, (*var).varnosyn, (*var).varattnosyn) = (attribute, 1, attribute) };
         }
         conditions

@@ -59,9 +59,17 @@ pub unsafe extern "C-unwind" fn rel_size(
     let mut deparser = TableScan::new(root, rel.relid(), relation, point.into_iter().collect());
     let may_cache = root.query_level() > 1 && point.is_none_or(|point| is_known(point));
     let mut rescan_conditions = may_cache.then(|| (Vec::new(), Vec::new()));
+    let has_policies = !root.entry(rel.relid()).security_quals().is_empty();
     for info in rel.baserestrictinfo() {
         if info.pseudoconstant() {
             is_gated = true;
+            continue;
+        }
+        // Otherwise the counts of EXPLAIN would tell how many hidden rows satisfy the condition.
+        // SAFETY: both nodes are valid, and are only read.
+        if has_policies && !unsafe { pg_sys::restriction_is_securely_promotable(info.as_ptr(), rel.as_ptr()) } {
+            why_local.get_or_insert("a condition that is not leakproof, under row security".to_owned());
+            local.push(info);
             continue;
         }
         if remote.len() >= OPERANDS_MAX {

@@ -27,7 +27,7 @@ pub unsafe fn query<'a>(original: Tree<'a, pg_sys::Query>, pushed: &PushedQuery)
             (*query).sortClause = std::ptr::null_mut();
         }
         // The Limit node above the scan skips the rows of OFFSET, and stops reading.
-        if pushed.keeps_order || !(*query).limitOffset.is_null() {
+        if pushed.keeps_order || !((*query).limitOffset.is_null() || pushed.skips_offset) {
             (*query).limitCount = std::ptr::null_mut();
             (*query).limitOffset = std::ptr::null_mut();
         }

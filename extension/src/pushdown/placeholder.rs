@@ -17,7 +17,7 @@ use super::{
     root::{PushedQuery, ROWS},
 };
 use crate::{
-    deparse::{constants::is_known, heap::Heap, nearest::Probing, shape::Shape, template::Template},
+    deparse::{constants::is_known, heap::Heap, nearest::Probing, shape::Shape, table_rows, template::Template},
     pg::{
         node::{self, Step},
         tree::{Tree, Walk, or_null},
@@ -49,6 +49,8 @@ pub struct PushdownPlan {
     pub is_fallible: bool,
     /// The SQL has an expression that may fail, even with wide decimals.
     pub may_fail: bool,
+    /// The engine reads rows that policies hide, so the text of its errors must not be shown.
+    pub has_policies: bool,
     /// Why PostgreSQL has to finish the aggregation.
     pub unfinished: Option<String>,
     /// The engine computes the entire result before it returns the first row.
@@ -102,6 +104,9 @@ pub unsafe fn replace_query(query: Tree<pg_sys::Query>, pushed: PushedQuery, is_
         }
         if !pushed.keeps_order {
             (*query).sortClause = std::ptr::null_mut();
+        }
+        if pushed.skips_offset {
+            (*query).limitOffset = std::ptr::null_mut();
         }
         // The original could not be pulled up into its parent, where a constant column might be folded into an
         // expression that fails. Without row marks, this flag has no other effect, and the parent's conditions are
@@ -167,6 +172,7 @@ unsafe fn rows<'a>(query: Tree<'a, pg_sys::Query>, pushed: &PushedQuery) -> Tree
         has_rows_without_lake: pushed.has_rows_without_lake,
         is_fallible: pushed.is_fallible,
         may_fail: pushed.may_fail,
+        has_policies: table_rows::has_policies(query),
         unfinished: pushed.unfinished.clone(),
         is_blocking: pushed.is_blocking,
         weight: pushed.weight,

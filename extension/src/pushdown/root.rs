@@ -11,9 +11,10 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 use crate::{
     convert,
     deparse::{
+        aggregate,
         budget::too_complex,
         constants::{self, Known},
-        expression::{Decimals, Expr, NotShippable, Shippable, not_shippable},
+        expression::{Decimals, Expr, NotShippable, Shippable, not_shippable, printed},
         functions,
         heap::Heap,
         joins,
@@ -72,6 +73,8 @@ pub struct PushedQuery<'a> {
     pub keeps_windows: bool,
     pub keeps_distinct: bool,
     pub keeps_order: bool,
+    /// The engine skips the rows of OFFSET.
+    pub skips_offset: bool,
     /// The number of rows that the engine will return, if the query implies it.
     pub rows: Option<f64>,
     /// The engine reads all of its input before it returns the first row.
@@ -177,7 +180,7 @@ fn translate<'a>(
     let are_same_if_equal = are_groupable(query) && !outputs.iter().any(has_ambiguous_text);
     let keeps_distinct = is_distinct && !(are_all_direct && !has_more && are_same_if_equal);
     let mut keeps_order = keeps_distinct || keeps_windows;
-    let mut sql = with;
+    let (mut sql, mut skips_offset) = (with, false);
     sql.push(if is_distinct && !keeps_distinct { "SELECT DISTINCT " } else { "SELECT " });
     for (i, item) in items.iter().enumerate() {
         sql.push(if i == 0 { "" } else { ", " });
@@ -196,8 +199,15 @@ fn translate<'a>(
         match statement.order_by(query, at, is_distinct.then_some(&known[..]), None) {
             Ok(order) => {
                 sql.append(order);
-                // PostgreSQL applies LIMIT again, and skips the rows of OFFSET.
-                sql.append(statement.limit(query, false)?);
+                // PostgreSQL applies LIMIT again. It computes the select list for the rows of OFFSET too, which could fail
+                // unless that has only columns.
+                let may_skip = query.limit_count().and(query.limit_offset()).is_some()
+                    && query.set_operations().is_none()
+                    && are_all_direct
+                    && query.target_list().iter().all(|entry| entry.expr().is::<pg_sys::Var>());
+                let skipping = may_skip.then(|| statement.limit(query, true).ok()).flatten();
+                skips_offset = skipping.is_some();
+                sql.append(skipping.map_or_else(|| statement.limit(query, false), Ok)?);
             }
             Err(_) => {
                 keeps_order = true;
@@ -241,6 +251,7 @@ fn translate<'a>(
         keeps_windows,
         keeps_distinct,
         keeps_order,
+        skips_offset,
         rows,
         is_blocking: is_grouped,
         weight: Weight::of(is_grouped || sources > 1 || sorts_all || collects_rows(query)),
@@ -404,12 +415,12 @@ impl<'a> Targets<'_, 'a> {
                 (value, Some(scale))
             }
             // Let PostgreSQL divide the sum by the count, which is faster for many rows.
-            Decimals::Written { is_close: true, .. }
-                if matches!(expression.tag(), Tag::T_Aggref | Tag::T_WindowFunc) =>
-            {
+            Decimals::Written { is_close: true, .. } if aggregate::is_average(expression) => {
                 return not_shippable("an average");
             }
-            Decimals::Written { text, .. } => return Ok((self.numeric_from_text(expression, text.clone()), false)),
+            Decimals::Written { .. } => {
+                return Ok((self.numeric_from_text(expression, printed(value.unrounded())), false));
+            }
             Decimals::Unknown => return not_shippable("numeric values whose scale varies between rows"),
         };
         let var = self.add(expression, value);

@@ -179,15 +179,28 @@ impl PushdownScan {
             let exceeds_limit =
                 self.plan.may_fail && !self.plan.is_blocking && error.sqlstate() == sqlstate::CONFIGURATION_LIMIT;
             let cause = fallback::cause(&error, self.plan.is_fallible || lacks_room);
-            let Some(cause) = cause.or(exceeds_limit.then_some(FallbackCause::Data)) else { return Err(error) };
+            let Some(cause) = cause.or(exceeds_limit.then_some(FallbackCause::Data)) else {
+                return Err(self.shown(error));
+            };
             self.node.stream.close();
             shared::renew(self.node.executor());
             match error.sqlstate() {
                 sqlstate::NUMERIC_OUT_OF_RANGE if !self.is_wide => self.is_wide = true,
-                _ => return self.fall_back(cause, &error.to_string()),
+                _ => return self.fall_back(cause, &self.shown(error).to_string()),
             }
         }
         Ok(())
+    }
+
+    /// Removes the text of an error that may quote a row which a policy hides.
+    fn shown(&self, mut error: Error) -> Error {
+        if self.plan.has_policies
+            && fallback::cause(&error, false).is_some()
+            && let Error::Engine(failure) = &mut error
+        {
+            (failure.message, failure.detail) = ("the engine could not run a query under row security".into(), None);
+        }
+        error
     }
 
     /// Fetches the first batch or starts the fallback, unless that has been done.
@@ -212,7 +225,7 @@ impl PushdownScan {
         self.materialize = Materialize::Disabled;
         self.begin()?;
         if self.fallback.is_none() {
-            match self.node.stream.collect(0)? {
+            match self.node.stream.collect(0).map_err(|error| self.shown(error))? {
                 Some(batches) => self.materialize = Materialize::Filled { batches, at: 0 },
                 None => self.rewind(),
             }
@@ -236,7 +249,7 @@ impl PushdownScan {
             self.begin()?;
             match &mut self.fallback {
                 Some(fallback) => Ok(fallback.next(slot)),
-                None => self.node.stream.next(slot, None).map_err(with_hint),
+                None => self.node.stream.next(slot, None).map_err(|error| with_hint(self.shown(error))),
             }
         }
     }

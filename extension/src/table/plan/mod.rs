@@ -3,6 +3,7 @@
 pub mod constraints;
 pub(super) mod hot_paths;
 pub mod paths;
+mod policies;
 pub mod reads;
 pub(super) mod rebuilt_indexes;
 pub mod stale_cutoff;

@@ -127,10 +127,12 @@ pub unsafe extern "C-unwind" fn for_column(
     let found = Answer(found);
     let column = Column { relation: entry.relid(), number };
     let is_foreign = match entry.relkind() {
-        // A table is replaced by a union only if the user may read all its rows.
+        // A table is replaced by a union only if the user may read its columns. Its policies have moved to the tiers.
         b'v' => {
             let row = column_of_union(entry, number).and_then(|number| Column { number, ..column }.statistics(true));
-            return row.is_some_and(|row| found.hand_over(row, !is_hidden_rollup(column.relation)));
+            let has_policies = |union| tier::sides(union)[0].entry(1).security_quals().node().is_some();
+            let is_hidden = || entry.subquery().is_none_or(has_policies) || is_hidden_rollup(column.relation);
+            return row.is_some_and(|row| found.hand_over(row, !is_hidden()));
         }
         b'f' if catalog::is_cold_schema(column.relation) => true,
         b'r' if real_tables::is_real_table(column.relation) => false,

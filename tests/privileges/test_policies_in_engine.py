@@ -1,0 +1,128 @@
+"""The engine applies the policies of row security, and nothing that a role can observe depends on the rows that they hide."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+
+import psycopg
+import pytest
+import shop_tables
+from conftest import SCRATCH
+from shop_tables import KINDS, engine_rows, executed, trial
+
+pytestmark = pytest.mark.coldfront
+
+TENANT = "shop <= current_setting('app.shops')::int"
+POLICIES = {
+    "setting": [f"USING ({TENANT})"],
+    "value": ["USING (shop <= (SELECT max(id) FROM shops WHERE reverse(name) = '3 pohs'))"],
+    "list": ["USING (shop IN (SELECT id FROM shops WHERE rating < 3))"],
+    "correlated": ["USING (EXISTS (SELECT FROM shops AS s WHERE s.id = shop AND s.rating < 3))"],
+    "several": [f"USING ({TENANT})", "USING (shop = 12)", "AS RESTRICTIVE USING (amount > 10)"],
+}
+OTHER_POLICIES = {
+    "none": [],
+    "function": ["USING (reverse(code) < '5')"],
+    "whole_row": ["USING (length(orders::text) % 2 = 0 AND shop < 19)"],
+    "system_column": ["USING (tableoid > 0 AND shop < 19)"],
+}
+REPORTS = [
+    "SELECT count(*) FROM orders",
+    "SELECT date_trunc('year', ts::timestamp), sum(amount) FROM orders WHERE ts >= '2020-03-01' AND amount > 5 GROUP BY 1",
+    "SELECT s.name, count(DISTINCT o.customer) FROM shops AS s LEFT JOIN orders AS o ON o.shop = s.id AND o.id > 100 GROUP BY 1",
+    "SELECT id FROM orders WHERE amount > 999",
+    "SELECT id FROM orders ORDER BY amount DESC, id LIMIT 5",
+]
+# Each of these fails for the rows of shop 19.
+PROBES = ["code::int > 0", "1 / (shop - 19) < 5", "(shop / 19 * 40000)::smallint = 0", "ln(19 - shop) > 0", "amount / (shop - 19) < 5"]
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with shop_tables.server(SCRATCH / "policies_in_engine") as started:
+        with started.connect() as db:
+            db.execute("CREATE ROLE tenant; GRANT pg_read_all_data TO tenant")
+        yield started
+
+
+@contextmanager
+def restricted(bare, kind, policies, preparation=""):
+    with trial(bare, kind) as db:
+        db.execute(f"ALTER TABLE orders ENABLE ROW LEVEL SECURITY; {preparation}")
+        for number, policy in enumerate(policies):
+            db.execute(f"CREATE POLICY p{number} ON orders {policy}")
+        db.execute("SET ROLE tenant; SET app.shops = 9")
+        yield db
+
+
+def answers(db, queries):
+    return [sorted(db.execute(query).fetchall(), key=repr) for query in queries]
+
+
+@pytest.mark.parametrize("name", POLICIES | OTHER_POLICIES)
+def test_reports_have_the_rows_of_the_policies(bare, name):
+    policies = (POLICIES | OTHER_POLICIES)[name]
+    with restricted(bare, "heap", policies) as db:
+        expected = answers(db, REPORTS)
+    for kind in KINDS:
+        with restricted(bare, kind, policies) as db:
+            assert answers(db, REPORTS) == expected, kind
+            if name in POLICIES:
+                assert [engine_rows(db, report) < 200 for report in REPORTS[:3]] == [True] * 3, kind
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("name", ["setting", "list"])
+def test_the_expressions_of_a_query_never_see_a_hidden_row(bare, kind, name):
+    forms = ["orders WHERE {0}", "(SELECT {0} AS passes FROM orders) AS o WHERE passes", "orders GROUP BY {0} HAVING {0}"]
+    queries = [f"SELECT count(*) FROM {form.format(probe)}" for form in forms for probe in PROBES]
+    with restricted(bare, "heap", POLICIES[name]) as db:
+        expected = answers(db, queries)
+    with restricted(bare, kind, POLICIES[name]) as db:
+        assert answers(db, queries) == expected
+        # A fallback would tell that a hidden row has failed.
+        assert not any("Engine Fallback" in node for query in queries for node in executed(db, query))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_counts_of_a_plan_do_not_depend_on_hidden_rows(bare, kind):
+    def counts(db, pattern):
+        plan = executed(db, f"SELECT id FROM orders WHERE code LIKE '{pattern}'")
+        return [(node["Plan Rows"], node.get("Engine Rows"), node.get("Rows Removed by Filter")) for node in plan]
+
+    for policies in POLICIES["setting"], OTHER_POLICIES["function"]:
+        with restricted(bare, kind, policies) as db:
+            assert counts(db, "sec%") == counts(db, "sex%")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_operator_gets_no_hidden_value_from_the_statistics(bare, kind):
+    spy = """CREATE FUNCTION tell(text, text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE COST 0.0001 AS
+                 $$BEGIN IF 'secret' IN ($1, $2) THEN RAISE 'seen'; END IF; RETURN true; END$$;
+             CREATE OPERATOR <<< (FUNCTION = tell, LEFTARG = text, RIGHTARG = text, RESTRICT = eqsel, JOIN = eqjoinsel)"""
+    with restricted(bare, kind, POLICIES["setting"], spy) as db:
+        answers(db, ["SELECT count(*) FROM orders WHERE code <<< 'x'", "SELECT count(*) FROM orders JOIN shops ON code <<< name AND shops.id = 1"])
+
+
+def test_an_error_of_the_engine_is_not_quoted(bare):
+    with restricted(bare, "iceberg", ["USING (code::int >= 0)"]) as db:
+        messages = []
+        db.add_notice_handler(lambda notice: messages.append(notice.message_primary))
+        db.execute("SET client_min_messages = debug1")
+        # The policy itself fails, as it would on a heap table.
+        with pytest.raises(psycopg.errors.InvalidTextRepresentation):
+            db.execute("SELECT count(*) FROM orders")
+        assert any("fell back" in message for message in messages) and not any("secret" in message for message in messages)
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
+def test_each_reference_and_each_role_has_its_own_policies(bare, kind):
+    view = "CREATE VIEW everything AS TABLE orders"
+    query = "SELECT count(*), count(o.id) FROM everything AS e LEFT JOIN orders AS o USING (id)"
+    with restricted(bare, kind, POLICIES["setting"], view) as db:
+        db.execute(f"PREPARE both_ways AS {query}")
+        found = []
+        for step in "", "SET app.shops = 4", "RESET ROLE":
+            db.execute(step)
+            found += db.execute("EXECUTE both_ways").fetchall()
+        assert found == [(40_000, 20_000), (40_000, 10_000), (40_000, 40_000)]
