@@ -13,6 +13,7 @@
 
 pub mod cursor;
 pub mod custom_path;
+mod dependent_keys;
 mod fallback;
 mod fallback_plan;
 mod fallback_query;
@@ -37,7 +38,7 @@ use crate::{
         correlation::is_correlated,
         heap,
         statement::{self, Options},
-        table_scan, time_travel,
+        table_rows, table_scan, time_travel,
     },
     gucs,
     pg::{
@@ -62,10 +63,16 @@ pub struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    /// Replaces the shippable queries in a statement.
-    pub fn new(query: Tree<'a, pg_sys::Query>, options: i32, params: Params<'a>) -> Self {
+    /// Replaces the shippable queries in a statement, except those that read one of the `indexed` tables.
+    pub fn new(
+        query: Tree<'a, pg_sys::Query>,
+        options: i32,
+        params: Params<'a>,
+        indexed: List<'a, pg_sys::Oid>,
+    ) -> Self {
         let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
-        let mut pass = Pass { params, may_send_heaps: true, allows_fallible: true, is_cursor, ..Pass::default() };
+        let mut pass =
+            Pass { params, may_send_heaps: true, allows_fallible: true, is_cursor, indexed, ..Pass::default() };
         let without_heaps = replace(query, &mut pass);
         Self { pushed: query, without_heaps, pass }
     }
@@ -134,6 +141,9 @@ struct Pass<'a> {
     allows_fallible: bool,
     /// Aggregations of tiered tables were left whole for the engine, and must be distributed if it cannot run them.
     has_whole_aggregations: bool,
+    /// The tables whose indexes have proved useful in the trial. A LIMIT or a join may be the reason, and sending such a table
+    /// would then fetch all its cold rows from the engine, only to return them there.
+    indexed: List<'a, pg_sys::Oid>,
     /// The statement should return its first rows quickly.
     is_cursor: bool,
     /// It may need only the first rows of one of its queries.
@@ -163,7 +173,7 @@ pub fn may_read_cold(query: Tree<pg_sys::Query>) -> bool {
 /// The position of a query in its statement.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
-    /// The statement itself.
+    /// The statement itself, or the source of an INSERT.
     Top,
     /// A subquery that the planner does not pull up, such as one in an expression.
     SubSelect,
@@ -190,6 +200,7 @@ extern "C-unwind" fn replace<'a>(
     }
     let may_push = gucs::whole_queries() && !query.is_deep();
     if may_push {
+        dependent_keys::add_all(query, reads_cold);
         tier::set_keys::move_all(query, reads_cold);
     }
     if tier::may_read(query) {
@@ -236,7 +247,7 @@ pub fn reads_cold(query: Tree<pg_sys::Query>) -> bool {
 }
 
 fn is_heap(entry: Tree<pg_sys::RangeTblEntry>) -> bool {
-    matches!(entry.relkind(), b'r' | b'p')
+    matches!(entry.relkind(), b'r' | b'p' | b'm')
 }
 
 /// Whether a relation of the wanted kind occurs anywhere in a statement.
@@ -255,9 +266,10 @@ fn may_stop_early(query: Tree<pg_sys::Query>) -> bool {
     })
 }
 
-/// Whether a query changes or locks rows, and may therefore recheck them with EvalPlanQual.
+/// Whether a query changes or locks rows that it has read, and may therefore recheck them with EvalPlanQual.
 fn may_recheck(query: Tree<pg_sys::Query>) -> bool {
-    query.command_type() != pg_sys::CmdType::CMD_SELECT || !query.row_marks().is_empty()
+    ![pg_sys::CmdType::CMD_SELECT, pg_sys::CmdType::CMD_INSERT].contains(&query.command_type())
+        || !query.row_marks().is_empty()
 }
 
 /// Whether a query reads cold rows other than through tiers that have their share of the work already.
@@ -324,6 +336,10 @@ fn push_down<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Pos
         Some(divided) => divided,
         None => (query, query, whole.ok().filter(|pushed| is_worthwhile(query, pushed, place))?),
     };
+    if pushed.heaps.iter().any(|heap| pass.indexed.iter().any(|table| table == heap.relation)) {
+        pass.reasons.record(query, "another table that is read through an index");
+        return None;
+    }
     // Without a condition of its own, the scan would contact the engine even if only hot rows are needed.
     if pushed.condition.is_none()
         && (pushed.sends_hot_rows || pushed.reads_tier)
@@ -380,8 +396,15 @@ fn visit<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Positio
         aggregation::split(query);
     }
     // A branch of a set operation and the source of an INSERT are not joined with other tables.
-    let prevents_pull_up = query.set_operations().is_some() || query.command_type() == pg_sys::CmdType::CMD_INSERT;
-    let place = if prevents_pull_up { Position::SubSelect } else { Position::From };
+    let is_insert = query.command_type() == pg_sys::CmdType::CMD_INSERT;
+    let place = match is_insert || query.set_operations().is_some() {
+        // A rule can add tables and conditions to an INSERT, which then does not read all rows of its source.
+        true if is_insert && !is_fence && query.join_items().len() == 1 && query.where_clause().is_none() => {
+            Position::Top
+        }
+        true => Position::SubSelect,
+        false => Position::From,
+    };
     for entry in query.rtable() {
         // By themselves, the cold tiers of partitions would be pushed down without the conditions of this query.
         if entry.rtekind() == pg_sys::RTEKind::RTE_SUBQUERY
@@ -439,14 +462,18 @@ fn is_worthwhile(query: Tree<pg_sys::Query>, pushed: &root::PushedQuery, place: 
     {
         return false;
     }
+    // Under row security, a foreign scan takes only leakproof conditions, and no subquery.
+    let has_other_condition = |inner: Tree<pg_sys::Query>| {
+        let policies = inner.rtable().iter().flat_map(|entry| entry.security_quals().iter().flatten());
+        policies.chain(inner.where_clause()).any(Tree::leaks_columns)
+    };
+    let exceeds_scan = pushed.is_fallible || (table_rows::has_policies(query) && query.has_query(has_other_condition));
     match is_simple {
         true if place == Position::From => false,
-        true => {
-            pushed.sources > 1 || (pushed.sources == 1 && (pushed.is_fallible || !compares_columns(query.jointree())))
-        }
+        true => pushed.sources > 1 || (pushed.sources == 1 && (exceeds_scan || !compares_columns(query.jointree()))),
         false => {
             let reads_one_tier = pushed.reads_tier && pushed.sources == 1 && pushed.tables.len() == 1;
-            pushed.sources > 0 && !(reads_one_tier && !pushed.is_fallible && uses_plain_columns(query))
+            pushed.sources > 0 && !(reads_one_tier && !exceeds_scan && uses_plain_columns(query))
         }
     }
 }

@@ -15,7 +15,10 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::{paths::seeks, tier_expansion, virtual_columns};
+use super::{
+    paths::{early_stop, seeks},
+    policies, tier_expansion, virtual_columns,
+};
 use crate::{
     catalog::{real_tables, table_changes},
     deparse::{table_rows, whole_rows},
@@ -73,9 +76,11 @@ pub extern "C-unwind" fn expand(
     partitions: List<pg_sys::Oid>,
 ) -> Tiers {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
+    let needs_open_stream = is_cursor && !early_stop::may_read_lazily();
     let (mut has_kept, mut has_foreign_table) = (false, false);
     let forced = gucs::indexes::forced_plan();
-    let keeps_decoupled = keeps_tiers && !is_cursor && (gucs::indexes::serve_scans() || forced == ForcedPlan::Scan);
+    let keeps_decoupled =
+        keeps_tiers && !needs_open_stream && (gucs::indexes::serve_scans() || forced == ForcedPlan::Scan);
     let (mut has_decoupled, mut has_index) = (false, false);
     let (mut has_partitions, mut has_replaced) = (false, false);
     let mut union = |tiered: &Tiered| {
@@ -103,6 +108,7 @@ pub extern "C-unwind" fn expand(
                 !indexed.iter().any(|kept| kept == entry.relid())
                     && computed().is_some()
                     && is_plain_read(query, entry, index)
+                    && policies::can_be_moved(query, index, table)
                     && (query != statement || is_cursor || !is_lookup(query, index, table))
             };
             let rows = if real_tables::is_real(table) {
@@ -122,8 +128,11 @@ pub extern "C-unwind" fn expand(
                         union(&tiered)
                     }),
                     Some(lake) if keeps_decoupled => {
-                        (has_decoupled, has_index) =
-                            (true, has_index || seeks::may_fit(&lake, statement, query, index));
+                        // A sorted scan finds the first rows of a cursor without sorting the others, even without an index.
+                        let is_sorted_cursor =
+                            is_cursor && !statement.sort_clause().is_empty() && !statement.has_aggs();
+                        has_index = has_index || is_sorted_cursor || seeks::may_fit(&lake, statement, query, index);
+                        has_decoupled = true;
                         None
                     }
                     lake => lake
@@ -146,7 +155,10 @@ pub extern "C-unwind" fn expand(
             if let Some(rows) = rows {
                 let entry = computed().map_or(entry, |used| used.compute(query, entry, table));
                 // SAFETY: the query has an output for each attribute of the table, and a plain read needs nothing else.
-                unsafe { table_rows::replace(entry, rows) };
+                unsafe {
+                    policies::move_to_tiers(entry, index, rows);
+                    table_rows::replace(entry, rows);
+                }
                 (has_subquery, has_replaced) = (true, true);
             }
         }
@@ -158,7 +170,7 @@ pub extern "C-unwind" fn expand(
     }
     let left = if has_partitions { Tiers::LeftToPrune } else { Tiers::Left };
     match has_kept || has_decoupled || has_partitions {
-        true if is_cursor || has_foreign_table || forced == ForcedPlan::Engine => left,
+        true if needs_open_stream || has_foreign_table || forced == ForcedPlan::Engine => left,
         true if has_decoupled && !has_index && forced != ForcedPlan::Scan => left,
         true => Tiers::MayBeShort,
         false => Tiers::Replaced,
@@ -203,8 +215,6 @@ fn is_plain_read(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>,
     };
     query.result_relation() != index
             && query.row_marks().iter().all(|mark| mark.rti() != index as pg_sys::Index)
-            && query.constraint_deps().is_empty()
-            && entry.security_quals().is_empty()
             && entry.tablesample().is_none()
             && !table_changes::is_changing(entry.relid())
             && !uses_system_column()

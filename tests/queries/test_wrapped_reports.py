@@ -1,0 +1,84 @@
+"""A report stays in the engine when an application wraps it, and a page keeps its index beside a subquery that is pushed down."""
+
+from __future__ import annotations
+
+import pytest
+import shop_tables
+from conftest import SCRATCH
+from forced_plans import explain, nodes
+from shop_tables import KINDS, engine_rows, trial
+
+pytestmark = pytest.mark.coldfront
+
+JOIN = "FROM shops AS s JOIN orders AS o ON o.shop = s.id"
+REPORT = f"SELECT s.name, sum(o.amount) {JOIN} GROUP BY 1"
+READER = "CREATE ROLE reader; GRANT USAGE ON SCHEMA {schema} TO reader; GRANT SELECT ON orders, shops TO reader"
+POLICY = "ALTER TABLE shops ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON shops USING (reverse(name) > '3')"
+SUMMARY = "CREATE TEMPORARY TABLE summary (name text UNIQUE, total numeric)"
+# The statements that prepare each case, and its report.
+CASES = {
+    "key": ("", f"SELECT s.id, s.name, s.rating, sum(o.amount) {JOIN} GROUP BY s.id"),
+    "key_and_documents": ("", f"SELECT s.id, s.settings, s.notes::text, count(*) {JOIN} GROUP BY s.id"),
+    "key_in_other_clauses": ("", f"SELECT s.id, max(o.id) {JOIN} GROUP BY s.id HAVING count(*) > s.rating ORDER BY s.name, 1 LIMIT 5"),
+    "key_of_outer_join": ("", "SELECT s.name, count(*) FROM orders AS o LEFT JOIN shops AS s ON s.id = o.shop + 5 GROUP BY s.id"),
+    "key_of_one_alias": ("", f"SELECT s.name, lower(t.name), count(*) {JOIN} JOIN shops AS t ON t.id = o.customer GROUP BY s.id, lower(t.name)"),
+    "bypassed_policies": ("ALTER TABLE shops ENABLE ROW LEVEL SECURITY; ALTER TABLE orders ENABLE ROW LEVEL SECURITY", REPORT),
+    "policy_of_heap_table": (f"{READER}; {POLICY}; SET ROLE reader", REPORT),
+    "insert": (SUMMARY, f"INSERT INTO summary {REPORT} RETURNING *"),
+    "upsert": (SUMMARY, f"INSERT INTO summary {REPORT} ON CONFLICT (name) DO UPDATE SET total = 0 RETURNING *"),
+    "materialized_view": ("CREATE MATERIALIZED VIEW names AS SELECT id, name FROM shops", REPORT.replace("shops", "names")),
+}
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with shop_tables.server(SCRATCH / "wrapped_reports") as started:
+        yield started
+
+
+def answer(bare, kind, preparation, statement):
+    """Returns the rows of a statement, and the number of rows that the engine has sent for it."""
+    with trial(bare, kind) as db:
+        db.execute(preparation.format(schema=kind))
+        with db.transaction(force_rollback=True):
+            rows = sorted(db.execute(statement).fetchall(), key=repr)
+        return rows, engine_rows(db, statement)
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_engine_returns_only_the_groups(bare, case):
+    expected, _ = answer(bare, "heap", *CASES[case])
+    for kind in KINDS:
+        rows, sent = answer(bare, kind, *CASES[case])
+        assert rows == expected and 0 < sent < 200, (kind, sent)
+
+
+def test_a_table_can_be_grouped_by_its_own_key(bare):
+    report = "SELECT o.*, count(*) FROM orders AS o JOIN orders AS p ON p.customer = o.id GROUP BY o.id ORDER BY count(*), o.amount, o.id LIMIT 5"
+    expected, _ = answer(bare, "heap", "", report)
+    for kind in "iceberg", "by_rows":
+        rows, sent = answer(bare, kind, "", report)
+        assert rows == expected and sent < 200, (kind, sent)
+
+
+def test_a_table_can_receive_its_own_report(bare):
+    insert = f"INSERT INTO orders (id, ts, amount) SELECT -1 - s.id, min(o.ts), sum(o.amount) {JOIN} GROUP BY s.id RETURNING *"
+    results = []
+    for kind in "heap", *KINDS:
+        with trial(bare, kind) as db:
+            results.append(sorted(db.execute(insert).fetchall()))
+    assert results == results[:1] * len(results)
+
+
+@pytest.mark.parametrize("kind", ["by_rows", "by_partitions"])
+def test_a_page_with_a_subquery_does_not_send_its_table_to_the_engine(bare, kind):
+    page = "SELECT id FROM orders WHERE shop = 1 AND id NOT IN (SELECT max(id) FROM iceberg.orders GROUP BY customer % 50) ORDER BY ts DESC, id LIMIT 20"
+    rows, sent = answer(bare, kind, "", page)
+    assert rows == answer(bare, "heap", "", page)[0] and sent < 200
+
+
+def test_a_subquery_on_another_table_leaves_a_loop_its_index(bare):
+    with trial(bare, "by_rows") as db:
+        db.execute("CREATE VIEW kept AS SELECT * FROM orders WHERE id NOT IN (SELECT id FROM by_partitions.orders WHERE id < 200 AND shop = 5)")
+        plan = explain(db, "DELETE FROM kept WHERE id IN (SELECT id FROM kept WHERE ts < '2020-06-01' ORDER BY id LIMIT 50)")
+        assert not any("Engine Work" in node for node in nodes(plan))
