@@ -16,12 +16,16 @@ pub fn is_undecided(options: i32) -> bool {
     options as u32 & relevant == pg_sys::CURSOR_OPT_FAST_PLAN
 }
 
-/// Whether a query reads a cold table, and its plan for a heap table would be a scan or a sort.
-#[pg_guard]
-pub extern "C-unwind" fn would_scroll_on_heap(query: Tree<pg_sys::Query>) -> bool {
+/// Whether the plan of a query for a heap table would be a scan or a sort.
+pub fn would_scroll_on_heap(query: Tree<pg_sys::Query>) -> bool {
     let from = query.join_items();
     let is_scan = !query.has_aggs() && from.len() <= 1 && from.iter().all(|item| !item.is::<pg_sys::JoinExpr>());
-    !super::may_recheck(query) && (is_scan || !query.sort_clause().is_empty()) && super::reads(query, super::is_cold)
+    !super::may_recheck(query) && (is_scan || !query.sort_clause().is_empty())
+}
+
+#[pg_guard]
+pub extern "C-unwind" fn reads_cold(query: Tree<pg_sys::Query>) -> bool {
+    super::reads_cold(query)
 }
 
 #[pg_guard]

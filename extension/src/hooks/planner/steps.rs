@@ -150,9 +150,20 @@ impl<'a> Statement<'a> {
         self.first_scan = self.may_have_real_table.then(ScanMark::now);
         let may_be_short = self.tiers == Tiers::MayBeShort;
         if may_be_short || self.tiers == Tiers::LeftToPrune {
+            let is_cursor = self.is_cursor();
+            let prepare = move |copy: Tree<pg_sys::Query>| {
+                if is_cursor {
+                    cursor_tids::add(copy);
+                }
+            };
             // SAFETY: these are the planner's arguments, and no frame of the hook has a destructor.
-            self.trial = Some(unsafe { Trial::plan(self.query, self.text, self.options, self.params, may_be_short) });
+            self.trial =
+                Some(unsafe { Trial::plan(self.query, self.text, self.options, self.params, may_be_short, prepare) });
         }
+    }
+
+    fn is_cursor(&self) -> bool {
+        self.options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0
     }
 
     /// Returns the plan without pushdown if it has won the comparison.
@@ -181,13 +192,16 @@ impl<'a> Statement<'a> {
 
     /// Makes a cursor return the TID of each row in hidden columns, for WHERE CURRENT OF.
     pub fn add_cursor_tids(&mut self) {
-        if self.may_have_real_table && self.options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 {
+        if self.may_have_real_table && self.is_cursor() && self.short_plan().is_none() {
             cursor_tids::add(self.query);
         }
     }
 
     /// Takes the short plan if there is one, and otherwise calls PostgreSQL's planner.
     pub fn make_plan(&mut self) {
+        // A cursor must be scrollable if it would be on heap tables, which only the unmodified statement can tell.
+        let may_scroll = cursor::is_undecided(self.options) && cursor::would_scroll_on_heap(self.query);
+        let needs_scrolling = may_scroll && pushdown::may_read_cold(self.query) && cursor::reads_cold(self.query);
         // SAFETY: these are the planner's arguments, and no frame of the hook has a destructor.
         self.planned = unsafe {
             match self.short_plan() {
@@ -196,21 +210,23 @@ impl<'a> Statement<'a> {
                 None => planner::call_next(self.query.as_ptr(), self.text, self.options, self.params.as_ptr()),
             }
         };
+        if needs_scrolling || (may_scroll && self.has_table_scans()) {
+            // SAFETY: the plan has just been made.
+            cursor::allow_scrolling(unsafe { Tree::new(self.planned) });
+        }
+    }
+
+    /// Whether the statement or its trial has planned the scan `Iceberg Table`.
+    fn has_table_scans(&self) -> bool {
+        self.first_scan.is_some_and(ScanMark::has_scans)
     }
 
     /// Replaces the queries that the engine can run with custom scans. PostgreSQL plans the rest, and reads the remaining
     /// foreign tables through the foreign data wrapper.
     fn plan_with_pushdown(&mut self) -> *mut pg_sys::PlannedStmt {
+        let indexed = self.trial.map_or(List::EMPTY, |trial| trial.indexed_tables);
         // SAFETY: these are the planner's arguments, and no frame of the hook has a destructor.
-        unsafe {
-            // A cursor must be scrollable if it would be on heap tables, which only the unmodified statement can tell.
-            let may_scroll = cursor::is_undecided(self.options) && cursor::would_scroll_on_heap(self.query);
-            let planned = Candidates::new(self.query, self.options, self.params).plan(self.text, self.options);
-            if may_scroll {
-                cursor::allow_scrolling(Tree::new(planned));
-            }
-            planned
-        }
+        unsafe { Candidates::new(self.query, self.options, self.params, indexed).plan(self.text, self.options) }
     }
 
     /// Corrects the cost by which the plan cache chooses between generic and custom plans, and the number of rows.
@@ -249,7 +265,7 @@ impl<'a> Statement<'a> {
                 generated::add_dependencies(Tree::new(planned), self.generated_dependencies);
             }
             if let Some(original) = self.original.as_ref().filter(|_| real_tables::may_be_open()) {
-                stale_cutoff::attach(Tree::new(planned), original);
+                stale_cutoff::attach(Tree::new(planned), original, self.is_cursor() && self.has_table_scans());
             }
         }
     }

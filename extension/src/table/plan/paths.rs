@@ -9,6 +9,7 @@
 mod bitmaps;
 pub mod blocks;
 mod costs;
+pub mod early_stop;
 pub mod partitions;
 mod prices;
 mod pushdown_cost;
@@ -19,8 +20,6 @@ pub mod sizes;
 pub mod statistics;
 mod subqueries;
 pub mod union_recheck;
-
-use std::cell::LazyCell;
 
 use coldfront_core::plan_choice::{PlannedScan, PushdownCost};
 use pgrx::{
@@ -44,13 +43,17 @@ use crate::{
         system_columns::xmin,
     },
 };
-use costs::{Costs, FEW_ROWS, Need, TOP_N_ROWS_MAX, Verdict};
+use costs::{Costs, FEW_ROWS, Need, Verdict};
+use early_stop::TOP_N_ROWS_MAX;
 use prices::Prices;
 
 /// The cost of sorting a row of the heap part below a LIMIT.
 const SORT_COST: f64 = 0.03;
 /// The cost of passing on a row of the heap part, which PostgreSQL's own scan of a hot tier would save.
 const HOT_ROW_COST: f64 = 0.01;
+
+/// The first batch of a sorted cursor covers the usual sizes of a FETCH, because each batch reads the table again.
+const CURSOR_BATCH: f64 = 2_000.0;
 
 /// What a path tells its plan.
 #[derive(Clone, Copy, Default)]
@@ -169,7 +172,7 @@ pub unsafe extern "C-unwind" fn replace(
         // A lookup in a hot tier has one plan, whatever the bounds say.
         let bounded = lake.as_deref().filter(|lake| !(is_lookup && lake.keeps_hot_rows));
         let costs = Costs::new(root, rel, bounded, &conditions);
-        let wanted = if costs.stops_early() { costs.useful_order(root.query_pathkeys()) } else { Vec::new() };
+        let wanted = if early_stop::is_expected(root) { costs.useful_order(root.query_pathkeys()) } else { Vec::new() };
         match lake.as_deref() {
             Some(lake) if costs.verdict == Verdict::Excluded => sizes::remove_cold_rows(root, rel, lake, &paths),
             // A lookup and a top-N query on hot rows are too short for a second estimate, and would not gain from it.
@@ -268,31 +271,35 @@ unsafe fn add_paths(
     // SAFETY: the path has no other use.
     let child = (!is_lookup).then(|| unsafe { hot_paths::as_child(own) }).flatten();
     let weight = costs.heap_weight(own, wanted);
-    let subqueries = LazyCell::new(|| subqueries::cost(costs.root, rel, own, &conditions));
+    let subqueries = subqueries::Cost::of(costs.root, rel, own, &conditions);
+    let (own_startup, own_total) =
+        (own.startup_cost() - subqueries.overcharge, own.total_cost() - subqueries.overcharge);
     let add = |order: &[SortKey], sorts: bool| {
         let mut custom = new_path(rel, own.param_info());
         let path = &mut custom.path;
         let cold = costs.of_scan((&conditions, &joins), path.rows, is_lookup, (order, wanted));
         let heap_rows = if costs.verdict == Verdict::Excluded { path.rows } else { own.rows() };
-        let total = own.total_cost() + heap_rows * if sorts { SORT_COST } else { HOT_ROW_COST };
+        let total = own_total + heap_rows * if sorts { SORT_COST } else { HOT_ROW_COST };
         // A sorted scan returns no cold row until it has found the first hot one, or that there is none.
         let first_row = if order.is_empty() || !costs.has_hot_rows() {
             0.0
         } else {
-            (total - own.startup_cost()) / (weight * heap_rows).max(1.0)
+            (total - own_startup) / (weight * heap_rows).max(1.0)
         };
-        path.startup_cost = cold.startup_cost + weight * if sorts { total } else { own.startup_cost() + first_row };
-        let testing = if matches!(cold.need, Need::Nothing | Need::LaterRows) { 0.0 } else { *subqueries };
+        path.startup_cost = cold.startup_cost + weight * if sorts { total } else { own_startup + first_row };
+        let testing = if matches!(cold.need, Need::Nothing | Need::LaterRows) { 0.0 } else { subqueries.for_cold_rows };
         path.total_cost = cold.startup_cost + cold.run_cost + testing + weight * total;
         path.pathkeys = rel.builder().list(costs.root.query_pathkeys().iter().take(order.len())).as_ptr();
         let heap_part = (weight * own.total_cost(), weight * heap_rows);
-        custom.custom_paths = rel.builder().list(child).as_ptr();
+        let is_needed =
+            |child: &Tree<pg_sys::Path>| (!order.is_empty() && !sorts) || !hot_paths::reads_whole_index(*child);
+        custom.custom_paths = rel.builder().list(child.filter(is_needed)).as_ptr();
         custom.custom_private = Notes::pack(cold.need, sorts, heap_part, cheapest_heap_part, costs.known_prices());
         // SAFETY: the path is complete, belongs to `rel`, and is not used again.
         unsafe { pg_sys::add_path(rel.as_ptr(), rel.builder().make(custom).as_ptr().cast()) };
     };
     add(&[], false);
-    let is_top_n = costs.stops_early() && !is_lookup && joins.is_empty();
+    let is_top_n = early_stop::is_expected(costs.root) && !is_lookup && joins.is_empty();
     let presorted = child.map(|child| costs.useful_order(child.pathkeys())).unwrap_or_default();
     if !presorted.is_empty() && (is_top_n || costs.verdict == Verdict::Excluded) {
         add(&presorted, false);
@@ -387,15 +394,18 @@ unsafe extern "C-unwind" fn plan(
                 && Verdict::of(root, ColdBounds::of_cutoff(lake).needs(root.builder(), relid, &conditions))
                     == Verdict::Excluded
         });
+    // Pushdown would sort all rows before the first one, however few the user fetches.
+    let pages_cursor = is_alone && !order.is_empty() && early_stop::is_sorted_cursor(root);
     let named = rel.top_parent().unwrap_or(rel);
     if !notes.needs(Need::Nothing) && lake.as_ref().is_some_and(|lake| lake.keeps_hot_rows && !lake.is_hidden) {
         short_plan::record_partition(root, rel, notes.needs(Need::Scan));
     }
     short_plan::record(PlannedScan {
         table: root.entry(named.relid()).relid().to_u32(),
-        is_top_n: is_any_top_n,
+        is_top_n: is_any_top_n || pages_cursor,
         is_exact_top_n: is_top_n && is_exact && !notes.sorts_heap_part && seek.is_some(),
-        scans_lake: notes.needs(Need::Scan) || (seek.is_none() && lake.as_ref().is_some_and(|lake| !lake.is_tier())),
+        scans_lake: !pages_cursor
+            && (notes.needs(Need::Scan) || (seek.is_none() && lake.as_ref().is_some_and(|lake| !lake.is_tier()))),
         has_index: seek.is_some(),
         saves_request: !(union_skips_lake || notes.needs(Need::Index) || notes.needs(Need::IndexTopN)),
         pushdown: match is_whole_statement && (is_any_top_n || lookup.is_some()) {
@@ -412,6 +422,7 @@ unsafe extern "C-unwind" fn plan(
             && mark.wait_policy() == pg_sys::LockWaitPolicy::LockWaitBlock
             && (lookup.is_some() || root.tuple_fraction() == 0.0)
     };
+    let spare_rows = |most: f64| prices.map_or(most, |it| it.spare_rows(most));
     let plan = custom_scan::Plan {
         awaits_all_writers: is_for_write
             && is_whole_statement
@@ -425,9 +436,11 @@ unsafe extern "C-unwind" fn plan(
         has_only_hot_rows: table_rows::has_only_hot_rows(entry),
         uses_xmax: is_used(pg_sys::MaxTransactionIdAttributeNumber),
         // Row locks, joins and policies may discard some rows.
-        first_batch: order
-            .first()
-            .map_or(0, |_| (2.0 * root.limit_tuples()).clamp(FEW_ROWS, 2.0 * TOP_N_ROWS_MAX) as i64),
+        first_batch: match order.first() {
+            None => 0,
+            Some(_) if early_stop::is_sorted_cursor(root) => spare_rows(CURSOR_BATCH) as i64,
+            Some(_) => (2.0 * root.limit_tuples()).clamp(spare_rows(FEW_ROWS), 2.0 * TOP_N_ROWS_MAX) as i64,
+        },
         sorts_heap_part: notes.sorts_heap_part,
         is_joined,
         seek,

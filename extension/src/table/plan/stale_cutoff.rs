@@ -8,11 +8,12 @@
 //! Such a plan therefore carries its original query, and the executor looks for invalidations once it has the snapshot. The
 //! advance has sent those before any row is moved, so a cutoff that is read afterward is high enough for that snapshot.
 //!
-//! The same step replaces a plan whose indexes [may be too new](rebuilt_indexes) for its snapshot.
+//! The same step replaces a plan whose indexes [may be too new](rebuilt_indexes) for its snapshot, and that of a cursor
+//! which [may no longer read lazily](early_stop::may_read_lazily).
 
 use pgrx::{pg_guard, pg_sys};
 
-use super::rebuilt_indexes;
+use super::{paths::early_stop, rebuilt_indexes};
 use crate::{
     catalog::table::Table,
     pg::{
@@ -32,6 +33,8 @@ pub struct Original<'a> {
     is_custom: bool,
     /// The result of [`inval::foreign_table_changes`] before the planner has read any cutoff.
     changes: i32,
+    /// The plan is that of a cursor, and asks the engine only when it needs cold rows.
+    reads_lazily: bool,
 }
 
 /// Copies a statement that may read a table that is tiered by rows, before the planner modifies it.
@@ -58,6 +61,7 @@ pub extern "C-unwind" fn keep_original<'a>(
         options,
         is_custom,
         changes: inval::foreign_table_changes(),
+        reads_lazily: false,
     });
 }
 
@@ -87,13 +91,14 @@ fn is_hot_tier(relation: pg_sys::Oid) -> bool {
     is_table && Table::of(relation).is_some_and(|table| table.keeps_hot_rows())
 }
 
-/// Stores the original in its plan, if that uses a table that is tiered by rows.
+/// Stores the original in its plan, if that uses a table that is tiered by rows, or is a cursor with the scan `Iceberg Table`.
 #[pg_guard]
-pub extern "C-unwind" fn attach<'a>(planned: Tree<'a, pg_sys::PlannedStmt>, original: &Original<'a>) {
-    if let Some(entry) = carrier(planned).filter(|_| planned.relation_oids().iter().any(is_hot_tier)) {
+pub extern "C-unwind" fn attach<'a>(planned: Tree<'a, pg_sys::PlannedStmt>, original: &Original<'a>, is_cursor: bool) {
+    let reads_lazily = is_cursor && early_stop::may_read_lazily();
+    if let Some(entry) = carrier(planned).filter(|_| reads_lazily || planned.relation_oids().iter().any(is_hot_tier)) {
         // SAFETY: the plan has its own copy of the entry, and the new nodes are in the memory of the plan.
         unsafe {
-            let numbers = [original.options, original.is_custom.into(), original.changes];
+            let numbers = [original.options, original.is_custom.into(), original.changes, reads_lazily.into()];
             let numbers = numbers.map(|number| pg_sys::makeInteger(number).cast());
             (*entry.as_ptr()).values_lists = node::list([original.query.as_ptr()].into_iter().chain(numbers));
         }
@@ -101,10 +106,10 @@ pub extern "C-unwind" fn attach<'a>(planned: Tree<'a, pg_sys::PlannedStmt>, orig
 }
 
 fn original_in(carrier: Tree<pg_sys::RangeTblEntry>) -> Option<Original> {
-    let [query, options, is_custom, changes] = carrier.values_lists().exactly()?;
+    let [query, options, is_custom, changes, reads_lazily] = carrier.values_lists().exactly()?;
     let number = |found: Option<Tree>| Some(found?.downcast::<pg_sys::Integer>()?.ival());
     let (options, is_custom, changes) = (number(options)?, number(is_custom)? != 0, number(changes)?);
-    Some(Original { query: query?.downcast()?, options, is_custom, changes })
+    Some(Original { query: query?.downcast()?, options, is_custom, changes, reads_lazily: number(reads_lazily)? != 0 })
 }
 
 fn replacement(planned: Tree<pg_sys::PlannedStmt>) -> Option<Tree<pg_sys::PlannedStmt>> {
@@ -131,7 +136,8 @@ pub unsafe extern "C-unwind" fn replace_plan(description: *mut pg_sys::QueryDesc
         };
         let has_new_index =
             rebuilt_indexes::any_is_missed(planned.relation_oids().iter().filter(|it| is_hot_tier(*it)));
-        if original.changes == inval::foreign_table_changes() && !has_new_index {
+        let is_too_lazy = original.reads_lazily && !early_stop::may_read_lazily();
+        if original.changes == inval::foreign_table_changes() && !has_new_index && !is_too_lazy {
             return;
         }
         // The plan cache does not know what the replacement depends on, so it must not use the former plan again.

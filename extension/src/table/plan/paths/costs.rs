@@ -10,6 +10,7 @@ use std::cell::OnceCell;
 use pgrx::pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo};
 
 use super::{
+    early_stop::{self, TOP_N_ROWS_MAX},
     prices::{BATCHED_KEY_COST, CACHED_ROW_COST, Prices, READ_COST, ROW_COST, SEEK_COST},
     seeks::{self, Scan, Seek, UNKNOWN_LIMIT},
     subqueries,
@@ -35,8 +36,6 @@ const FORCED_WEIGHT: f64 = 0.01;
 const SINGLE_KEY_COST: f64 = QUERY_COST / 20.0;
 /// Pushdown could save nothing on this number of rows.
 pub const FEW_ROWS: f64 = 100.0;
-/// A top-N query has ORDER BY and a LIMIT of at most this many rows.
-pub const TOP_N_ROWS_MAX: f64 = 10_000.0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Need {
@@ -101,7 +100,7 @@ impl<'a> Costs<'a> {
         // The scan reports an error itself.
         let bounds = lake.and_then(|lake| ColdBounds::newest(lake).ok()).unwrap_or_default();
         let verdict = Verdict::of(root, bounds.needs(rel.builder(), rel.relid(), conditions));
-        let is_cold_top_n = root.query().limit_count().is_some()
+        let is_cold_top_n = (root.query().limit_count().is_some() || early_stop::is_sorted_cursor(root))
             && Verdict::of(root, bounds.hot_rows_need(rel.relid(), conditions)) == Verdict::Excluded;
         Self { root, rel, lake, prices: OnceCell::new(), bounds, verdict, is_cold_top_n }
     }
@@ -109,15 +108,6 @@ impl<'a> Costs<'a> {
     /// Returns the prices if an estimate has needed them.
     pub fn known_prices(&self) -> Option<&'a Prices<'a>> {
         self.prices.get().copied()
-    }
-
-    /// Whether the query will probably stop after its first rows.
-    pub fn stops_early(&self) -> bool {
-        let query = self.root.query();
-        query.limit_count().is_some()
-            && !query.has_aggs()
-            && !query.has_window_funcs()
-            && query.group_clause().is_empty()
     }
 
     /// Whether this is a top-N query that begins with hot rows.

@@ -3,7 +3,7 @@
 use pgrx::pg_sys::{self};
 
 use super::{
-    bitmaps,
+    bitmaps, early_stop,
     prices::{BATCHED_KEY_COST, CACHED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST, SKIPPED_ROW_COST},
     ranges::{self, Ranges, summarizes},
 };
@@ -15,7 +15,10 @@ use crate::{
         tree::{Step, Tree, Walk},
     },
     table::{
-        indexes::description::{ColdIndex, Indexes},
+        indexes::{
+            description::{ColdIndex, Indexes},
+            reader::deleted_edges,
+        },
         lake::Lake,
         scan::{
             comparisons,
@@ -92,6 +95,7 @@ pub fn may_fit(lake: &Lake, statement: Tree<pg_sys::Query>, query: Tree<pg_sys::
     // The conditions on a view are those of another query.
     let may_be_restricted_outside = statement != query && is_restricted(statement);
     has_first_column(query.jointree().root())
+        || has_first_column(query.entry(relid).security_quals().node())
         || ((is_top_n || may_be_min_or_max || may_be_restricted_outside)
             && has_first_column(query.target_list().node()))
 }
@@ -108,9 +112,20 @@ impl<'a> Scan<'a> {
         let bitmap = may_gain.then(|| bitmaps::choose(self.prices, self.conditions, self.conditions.len())).flatten();
         let combined = bitmap.as_ref().filter(|it| !it.is_one_search()).map(|it| self.of_bitmap(it));
         let mut best = single.into_iter().chain(combined).min_by(by_cost)?;
-        (is_forced() || best.cost < QUERY_COST || best.cost < self.query_cost()).then_some(())?;
+        if !(is_forced() || best.cost < QUERY_COST || best.cost < self.query_cost()) {
+            self.continues_purge(&best.plan).then_some(())?;
+            best.fetched = best.fetched.min(FIRST_ROWS[0]);
+        }
         self.set_limits(&mut best, bitmap);
         Some(best)
+    }
+
+    /// Whether a DELETE probably follows others that have removed most of its range, whose rows the statistics still count.
+    fn continues_purge(&self, plan: &SeekPlan) -> bool {
+        self.prices.root.query().command_type() == pg_sys::CmdType::CMD_DELETE
+            && !self.is_repeated()
+            && plan.bitmap.is_none()
+            && deleted_edges::are_watched((plan.index, plan.variant))
     }
 
     /// Decides after how many rows the scan changes its mind.
@@ -188,13 +203,16 @@ impl<'a> Scan<'a> {
         let is_filtered_by_join = self.prices.rel.joininfo().iter().any(|it| it.is_pushed_down());
         let needs_all = self.is_joined
             || is_filtered_by_join
-            || summarizes(query)
+            || (summarizes(query) && !early_stop::has_streaming_window(root))
             || (self.order.is_empty() && !root.query_pathkeys().is_empty());
         match root.limit_tuples() {
             _ if self.is_joined && self.is_test_of_existence() => Some(1.0),
             _ if needs_all => None,
             known @ 0.0.. => Some(known.max(1.0)),
-            _ if query.limit_count().is_some() => Some(UNKNOWN_LIMIT),
+            _ if query.limit_count().is_some() && (!query.has_window_funcs() || root.tuple_fraction() < 1.0) => {
+                Some(UNKNOWN_LIMIT)
+            }
+            _ if early_stop::is_sorted_cursor(root) => Some(early_stop::CURSOR_ROWS),
             _ => Some(root.tuple_fraction()).filter(|rows| *rows >= 1.0),
         }
     }

@@ -15,7 +15,7 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::partitions;
+use super::{early_stop::CURSOR_ROWS, partitions};
 use crate::{
     gucs::{self, indexes::ForcedPlan},
     pg::{
@@ -57,6 +57,11 @@ impl ScanMark {
     /// Call this before the statement is planned.
     pub fn now() -> Self {
         Self(PLANNED.with_borrow(|(count, _)| *count))
+    }
+
+    /// Whether any scan has been planned since the mark.
+    pub fn has_scans(self) -> bool {
+        Self::now().0 > self.0
     }
 
     /// Returns the scans that have been planned since the mark, or `None` if there are more than [`SCANS_MAX`].
@@ -122,7 +127,8 @@ pub struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// Plans a copy of a statement. Unless it `may_be_short`, that serves only to prune its partitions. An error leaves this function by a long jump.
+    /// Plans a copy of a statement, which first goes through `prepare`. Unless it `may_be_short`, that serves only to prune its
+    /// partitions. An error leaves this function by a long jump.
     ///
     /// # Safety
     /// The arguments are valid for the planner, and the long jump skips no Rust destructor.
@@ -132,12 +138,14 @@ impl<'a> Trial<'a> {
         options: i32,
         params: Params,
         may_be_short: bool,
+        prepare: impl FnOnce(Tree<pg_sys::Query>),
     ) -> Self {
-        let mark = ScanMark::now();
+        let (mark, copy) = (ScanMark::now(), guarded_copy(query));
+        prepare(copy);
+        let is_sorted_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 && !query.sort_clause().is_empty();
         // SAFETY: the planner gets a copy, and no value here has a destructor.
-        let planned =
-            unsafe { Tree::new(planner::call_next(guarded_copy(query).as_ptr(), text, options, params.as_ptr())) };
-        conclude(mark, planned, may_be_short)
+        let planned = unsafe { Tree::new(planner::call_next(copy.as_ptr(), text, options, params.as_ptr())) };
+        conclude(mark, planned, may_be_short, is_sorted_cursor)
     }
 }
 
@@ -147,8 +155,16 @@ extern "C-unwind" fn guarded_copy(query: Tree<pg_sys::Query>) -> Tree<pg_sys::Qu
 }
 
 #[pg_guard]
-extern "C-unwind" fn conclude(mark: ScanMark, planned: Tree<pg_sys::PlannedStmt>, may_be_short: bool) -> Trial {
-    let cost = planned.plan_tree().expect("a planned query has a plan").total_cost();
+extern "C-unwind" fn conclude(
+    mark: ScanMark,
+    planned: Tree<pg_sys::PlannedStmt>,
+    may_be_short: bool,
+    is_sorted_cursor: bool,
+) -> Trial {
+    let top = planned.plan_tree().expect("a planned query has a plan");
+    // Pushdown would have to sort all rows for the first page of such a cursor.
+    let share = if is_sorted_cursor { (CURSOR_ROWS / top.plan_rows()).min(1.0) } else { 1.0 };
+    let cost = top.startup_cost() + share * (top.total_cost() - top.startup_cost());
     let scans = mark.scans();
     // If there are too many scans to compare, a lookup in each partition would otherwise become a scan of all of them.
     let with_indexes = scans.is_some();

@@ -1,0 +1,78 @@
+"""A cursor, and a page with a window function, read what the same query with LIMIT would read."""
+
+from __future__ import annotations
+
+import pytest
+import shop_tables
+from conftest import SCRATCH
+from forced_plans import explain, nodes, uses_cold_index
+from shop_tables import KINDS, ROWS, engine_rows, trial
+
+pytestmark = pytest.mark.coldfront
+
+SORTED = {
+    "newest": "SELECT ts FROM orders ORDER BY ts DESC",
+    "oldest": "SELECT * FROM orders ORDER BY id",
+    "without_index": "SELECT * FROM orders ORDER BY amount DESC, id",
+}
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with shop_tables.server(SCRATCH / "cursor_plans") as started:
+        yield started
+
+
+def outcomes(bare, kind, *statements):
+    with trial(bare, kind) as db:
+        return [cursor.fetchall() if (cursor := db.execute(statement)).description else cursor.rowcount for statement in statements]
+
+
+def assert_like_heap(bare, kind, *statements):
+    assert outcomes(bare, kind, *statements) == outcomes(bare, "heap", *statements)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_cursor_finds_its_rows_through_an_index(bare, kind):
+    with trial(bare, kind) as db:
+        for condition in "customer = 7", "id = 7":
+            assert uses_cold_index(explain(db, f"DECLARE c CURSOR FOR SELECT * FROM orders WHERE {condition}")), condition
+    assert_like_heap(bare, kind, "DECLARE c CURSOR FOR SELECT * FROM orders WHERE id = 7", "FETCH ALL c", "FETCH BACKWARD ALL c")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("query", SORTED)
+def test_a_sorted_cursor_does_not_sort_the_cold_rows_for_its_first_page(bare, kind, query):
+    declare = f"DECLARE c CURSOR FOR {SORTED[query]}"
+    with trial(bare, kind) as db:
+        sorts = [node for node in nodes(explain(db, declare)) if node["Node Type"] == "Sort"]
+        assert not any(node.get("Tier") in ("cold", "both") for sort in sorts for node in nodes(sort))
+    assert_like_heap(bare, kind, declare, "FETCH 100 c", "FETCH BACKWARD 3 c", f"MOVE {ROWS - 5000} c", "FETCH ALL c")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_row_of_such_a_cursor_can_be_changed(bare, kind):
+    changes = ["FETCH c", "UPDATE orders SET amount = 0 WHERE CURRENT OF c", "FETCH c", "DELETE FROM orders WHERE CURRENT OF c"]
+    for query in "SELECT id FROM orders ORDER BY id", "SELECT id FROM orders ORDER BY id DESC":
+        assert_like_heap(bare, kind, f"DECLARE c CURSOR FOR {query}", *changes, "FETCH 5 c", "SELECT count(*), sum(amount) FROM orders")
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
+def test_a_cursor_between_two_large_writes_sees_only_the_first(bare, kind):
+    # The first call leaves a cached plan from a time at which the transaction had not written to the lake.
+    function = "CREATE FUNCTION opened(c refcursor) RETURNS void LANGUAGE plpgsql AS 'BEGIN OPEN c FOR SELECT id, amount FROM orders ORDER BY id; END'"
+    write = "UPDATE orders SET amount = amount + 1 WHERE id % 2 = 0"
+    cursors = ["SELECT opened('cached')", "DECLARE fresh CURSOR FOR SELECT id, amount FROM orders ORDER BY id"]
+    fetches = ["FETCH ALL first", "FETCH ALL cached", "FETCH ALL fresh"]
+    assert_like_heap(bare, kind, function, "SELECT opened('first')", "FETCH 5 first", write, *cursors, write, *fetches)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_page_with_a_window_function_stops_early(bare, kind):
+    page = "SELECT id, lag(amount) OVER (ORDER BY id) FROM orders ORDER BY id LIMIT 50"
+    with trial(bare, kind) as db:
+        assert uses_cold_index(explain(db, page)) and engine_rows(db, page) < 500
+        # These need all rows, and stay with the engine.
+        for window in "count(*) OVER ()", "percent_rank() OVER (ORDER BY id)", "lag(id) OVER (ORDER BY amount)":
+            assert not uses_cold_index(explain(db, f"SELECT id, {window} FROM orders ORDER BY id LIMIT 50"))
+    assert_like_heap(bare, kind, page)
