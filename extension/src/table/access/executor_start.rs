@@ -1,9 +1,6 @@
 //! Prepares an executor that has started for its writes to real tables.
 
-use pgrx::{
-    pg_guard,
-    pg_sys::{self, NodeTag as Tag},
-};
+use pgrx::{pg_guard, pg_sys};
 
 use super::{
     moves,
@@ -55,14 +52,14 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
     if !writes_real_table {
         return;
     }
-    let size = match writers.iter().all(|writer| has_one_row(writer.plan_state().outer().plan())) {
+    let size = match writers.iter().all(|writer| statement::has_one_row(*writer)) {
         _ if writers.iter().any(|writer| returns_system_column(*writer)) => Size::Uncollected,
         true => Size::OneRow,
         false => Size::Any,
     };
-    statement::begin_executor(estate, size);
-    writers.iter().try_for_each(|writer| keys::batches::of_values(*writer)).or_raise();
     let is_alone = writers.len() == 1;
+    statement::begin_executor(estate, is_alone.then(|| writers[0]), size);
+    writers.iter().try_for_each(|writer| keys::batches::of_values(*writer)).or_raise();
     // SAFETY: the executor has not run.
     writers.into_iter().for_each(|writer| unsafe { custom_scan::prepare_source(writer, is_alone) });
 }
@@ -71,8 +68,4 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
 fn returns_system_column(writer: Tree<pg_sys::ModifyTableState>) -> bool {
     let lists = writer.plan_state().plan().expect_kind::<pg_sys::ModifyTable>().returning_lists();
     lists.has_node(|found| found.downcast::<pg_sys::Var>().is_some_and(|var| var.varattno() < 0))
-}
-
-fn has_one_row(plan: Tree<pg_sys::Plan>) -> bool {
-    plan.tag() == Tag::T_Result && plan.lefttree().is_none()
 }

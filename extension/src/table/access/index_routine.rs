@@ -12,7 +12,7 @@ use pgrx::{
     pg_sys::{self, IndexScanDesc, ItemPointer, Relation, TupleTableSlot},
 };
 
-use super::{cold_row::is_visible, fetches, row_search::RowSearch};
+use super::{cold_row::is_visible, fetches, row_search::RowSearch, upserts};
 use crate::{
     catalog::real_tables,
     delta::{self, bulk, shmem},
@@ -54,6 +54,8 @@ struct Fetch {
     has_left_index: bool,
     /// The search has moved rows that this transaction had updated in bulk to the heap part.
     has_added_rows: bool,
+    /// The search has found a cold row that is visible, and whose values its caller ignores.
+    lacks_values: bool,
     /// The value of [`shmem::restores`] when the search began.
     restores: u64,
     /// Null, or a value that the memory context of this state owns.
@@ -163,6 +165,12 @@ pub unsafe extern "C-unwind" fn fetch(
         }
         *has_more = false;
         is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);
+        if std::mem::take(&mut (*scan.cast::<Fetch>()).lacks_values) {
+            row.store_nulls();
+            row.set_tid(*at);
+            row.set_table(table.oid());
+            return true;
+        }
         fetches::fetch_cold(table, *at, seen, row)
     }
 }
@@ -334,12 +342,13 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
                 }
                 lake.lock_rows().or_raise();
                 if is_unique(&key) && !is_exclusion {
-                    let rows = LakeState::of(&lake).and_then(|state| probe::rows(&lake, &key, state, true)).or_raise();
-                    if rows.iter().any(|id| bulk::keeps_key(*id)) {
+                    let rows = LakeState::of(&lake).and_then(|state| upserts::rows(&lake, &key, state)).or_raise();
+                    if rows.ids.iter().any(|id| bulk::keeps_key(*id)) {
                         (*fetch).has_added_rows = bulk::new_versions::materialize(lake.delta).or_raise();
                         return false;
                     }
-                    found = rows.into_iter().find(|id| is_visible(&lake, *id, Snapshot::new((*scan).xs_snapshot)));
+                    found = rows.ids.into_iter().find(|id| is_visible(&lake, *id, Snapshot::new((*scan).xs_snapshot)));
+                    (*fetch).lacks_values = found.is_some() && !rows.are_remembered;
                 } else if bulk::new_versions::materialize(lake.delta).or_raise() {
                     (*fetch).has_added_rows = true;
                 } else {

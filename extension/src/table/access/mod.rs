@@ -21,6 +21,7 @@ pub(super) mod row_search;
 pub(super) mod sequential;
 pub mod statement;
 pub(super) mod tombstone_updates;
+mod upserts;
 pub mod vacuum;
 pub(super) mod whole_files;
 pub(super) mod writes;

@@ -44,6 +44,8 @@ struct Running {
     /// The address of the executor state or of the utility statement.
     key: usize,
     estate: Option<Tree<'static, pg_sys::EState>>,
+    /// Set if the executor has only one node that writes.
+    writer: Option<Tree<'static, pg_sys::ModifyTableState>>,
     command: u32,
     subxact: u32,
     size: Size,
@@ -114,14 +116,30 @@ pub fn restart_load() {
 
 pub fn begin(key: usize, command: u32, size: Size) {
     let subxact = xact::current_subxact();
-    let running = Running { key, estate: None, command, subxact, size, targets: Vec::new(), restored: None };
+    let running =
+        Running { key, estate: None, writer: None, command, subxact, size, targets: Vec::new(), restored: None };
     RUNNING.with_borrow_mut(|all| all.push(running));
 }
 
 /// Begins to track an executor. It is forgotten when it ends or fails, so its state outlives every use.
-pub(super) fn begin_executor(estate: Tree<'static, pg_sys::EState>, size: Size) {
+pub(super) fn begin_executor(
+    estate: Tree<'static, pg_sys::EState>,
+    writer: Option<Tree<'static, pg_sys::ModifyTableState>>,
+    size: Size,
+) {
     begin(estate.as_ptr() as usize, estate.output_cid(), size);
-    RUNNING.with_borrow_mut(|all| all.last_mut().map(|running| running.estate = Some(estate)));
+    RUNNING
+        .with_borrow_mut(|all| all.last_mut().map(|running| (running.estate, running.writer) = (Some(estate), writer)));
+}
+
+/// Returns the node that writes for the innermost statement, unless that has several or is COPY.
+pub(super) fn sole_writer() -> Option<Tree<'static, pg_sys::ModifyTableState>> {
+    RUNNING.with_borrow(|all| all.last()?.writer)
+}
+
+pub(super) fn has_one_row(writer: Tree<pg_sys::ModifyTableState>) -> bool {
+    let source = writer.plan_state().outer().plan();
+    source.tag() == pg_sys::NodeTag::T_Result && source.lefttree().is_none()
 }
 
 /// Forgets the statements of an aborted subtransaction and its children. Zero stands for the whole transaction.

@@ -1,9 +1,10 @@
 //! Looks up the keys of many new rows with one request, so that the check of each row [knows](Known) its key to be absent.
+//! ON CONFLICT also learns which rows have the others.
 //!
 //! Nothing is decided here, so errors and waits still belong to their rows. Keys with expressions are left out, because
 //! evaluating one early could fail.
 
-use std::rc::Rc;
+use std::{collections::HashMap, rc::Rc};
 
 use coldfront_core::index::seek::Seek;
 use pgrx::pg_sys::{self, Datum};
@@ -18,16 +19,26 @@ use crate::{
     error::Result,
     pg::{
         catalog,
-        handles::{Rel, Slot},
+        handles::{OwnedSlot, Rel, Slot},
         memory::in_temporary_context,
         tree::Tree,
         triggers,
     },
-    table::{index_key::Key, indexes::ranges, lake::Lake},
+    table::{access::old_rows, index_key::Key, indexes::ranges, lake::Lake},
 };
 
 /// Fewer rows seldom have two keys that pass the filters.
 const ROWS_MIN: usize = 8;
+
+/// A key has several entries only until its deleted rows are drained.
+const ENTRIES_PER_KEY_MAX: u32 = 4;
+
+/// The rows that have some encoded keys in one state. Their IDs last only as long as the transaction.
+#[derive(Default)]
+pub struct Conflicts {
+    state: LakeState,
+    ids: HashMap<Vec<u8>, Vec<u64>>,
+}
 
 /// Returns an attribute of a row, unless it is NULL or not known yet.
 type Values<'a> = &'a dyn Fn(usize, i16) -> Option<Datum>;
@@ -141,4 +152,62 @@ unsafe fn look_up_in(lake: &Rc<Lake>, mut key: Key, rows: usize, values: Values)
             known.note_absent(lake, absent)
         })
     }
+}
+
+/// Returns what [`probe::rows`] would, or `None` if that has to be asked. For a key that is not known, `upcoming` may supply
+/// the values of each key column in some rows, whose conflicts then replace the known ones.
+///
+/// # Safety
+/// All values have the types of their key columns, and the current memory context is temporary.
+pub unsafe fn conflicts(
+    (lake, key, state): (&Rc<Lake>, &Key, LakeState),
+    is_for_write: bool,
+    conflicts: &mut Conflicts,
+    upcoming: impl FnOnce() -> Option<Vec<Vec<Option<Datum>>>>,
+) -> Result<Option<Vec<u64>>> {
+    probe::refuse_changing_columns(lake)?;
+    // SAFETY: the values have the types of the key columns, and the slot has the table's row type.
+    Known::with(lake, key.index, state, |known| unsafe {
+        if !known.index.as_ref().is_some_and(|index| index.is_exact) || !known.encode(&key.values) {
+            return Ok(None);
+        }
+        if let Some(ids) = conflicts.ids.get(&known.key).filter(|_| conflicts.state == state) {
+            return Ok(Some(ids.clone()));
+        }
+        if known.is_absent() {
+            return Ok(Some(Vec::new()));
+        }
+        let Some(columns) = upcoming() else { return Ok(None) };
+        let (own, scanned_us) = (known.key.clone(), known.scanned_us);
+        let mut request = Seek { rows_per_range_max: ENTRIES_PER_KEY_MAX, scanned_us, ..Seek::default() };
+        for row in 0..columns[0].len() {
+            let values = Vec::from_iter(columns.iter().map(|column| column[row]));
+            if !values.contains(&None) && known.encode(&values) && !known.is_absent() {
+                request.ranges.push(ranges::with_prefix(known.key.clone()));
+            }
+        }
+        if request.ranges.first().is_none_or(|first| first.low != own) {
+            return Ok(None);
+        }
+        request.rows_max = request.ranges.len() as u32 * ENTRIES_PER_KEY_MAX;
+        let slot = OwnedSlot::for_table(key.table);
+        let found = probe::with_reader((lake, key), is_for_write, is_for_write, |reader| {
+            let Some((rows, found)) = reader.seek(&mut request)? else { return Ok(None) };
+            let mut keep = |row: &usize| -> Result<u64> {
+                if is_for_write {
+                    old_rows::remember(reader.store(&rows, *row, slot.get()), slot.get(), true)?;
+                }
+                Ok(rows.id(*row))
+            };
+            let mut ids = HashMap::with_capacity(found.len());
+            for (range, found) in request.ranges.iter().zip(found).filter(|(_, found)| found.resume.is_none()) {
+                ids.insert(range.low.clone(), found.rows.iter().map(&mut keep).collect::<Result<Vec<_>>>()?);
+            }
+            Ok(Some(ids))
+        })?;
+        *conflicts = Conflicts { state, ids: found.unwrap_or_default() };
+        let absent = conflicts.ids.iter().filter(|(_, ids)| ids.is_empty());
+        known.note_absent(lake, absent.map(|(key, _)| key.clone()).collect())?;
+        Ok(conflicts.ids.get(&own).cloned())
+    })
 }

@@ -1,4 +1,5 @@
-//! Reads the outer side of a nested loop ahead, so that an inner scan can look up many keys with one query.
+//! Reads the outer side of a nested loop ahead, so that an inner scan can look up many keys with one query. The source of
+//! INSERT … ON CONFLICT is read ahead in the same way.
 //!
 //! This begins only once an inner scan has needed the lake. A statement that stops early would never have read some of those
 //! rows, so it is read ahead only if that [has no side effects](has_no_side_effects).
@@ -7,7 +8,7 @@ use std::{cell::RefCell, ptr::null_mut};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Datum, NestLoopState, PlanState, TupleTableSlot},
+    pg_sys::{self, Datum, ModifyTableState, NestLoopState, PlanState, TupleTableSlot},
 };
 
 use crate::pg::{
@@ -28,7 +29,8 @@ thread_local! {
 }
 
 pub struct OuterRows {
-    join: Tree<'static, NestLoopState>,
+    /// The node that consumes the rows.
+    join: Tree<'static, PlanState>,
     original: pg_sys::ExecProcNodeMtd,
     memory: Memory<'static>,
     /// A slot of the kind that the outer side returns, for which the join's expressions were compiled.
@@ -58,17 +60,36 @@ pub fn has_no_side_effects(join: Tree<NestLoopState>) -> bool {
     !has_side_effects(join.plan_state().outer())
 }
 
-fn has_side_effects(top: Tree<PlanState>) -> bool {
-    top.walk_plan(|state| if has_own_side_effects(state) { Step::Found } else { Step::Into })
+/// Like [`has_no_side_effects`] for the source of an INSERT. With `may_draw_numbers`, its outputs may call `nextval()`.
+pub fn source_has_no_side_effects(writer: Tree<ModifyTableState>, may_draw_numbers: bool) -> bool {
+    let source = writer.plan_state().outer();
+    let test =
+        |state: Tree<PlanState>| has_own_side_effects(state, may_draw_numbers && state.as_ptr() == source.as_ptr());
+    !source.walk_plan(|state| if test(state) { Step::Found } else { Step::Into })
 }
 
-fn has_own_side_effects(state: Tree<PlanState>) -> bool {
+fn has_side_effects(top: Tree<PlanState>) -> bool {
+    top.walk_plan(|state| if has_own_side_effects(state, false) { Step::Found } else { Step::Into })
+}
+
+fn has_own_side_effects(state: Tree<PlanState>, may_draw_numbers: bool) -> bool {
     let plan = state.plan();
+    // SAFETY: the lists belong to a valid plan.
+    let (has_volatile_outputs, repeats_volatile_call) = unsafe {
+        // Without parameters, a function runs to its end before the first row.
+        let repeated = plan.downcast::<pg_sys::FunctionScan>().filter(|_| !(*plan.as_ptr()).extParam.is_null());
+        let outputs = match may_draw_numbers {
+            true => pg_sys::contain_volatile_functions_not_nextval(plan.targetlist().as_ptr().cast()),
+            false => plan.targetlist().has_volatile_functions(),
+        };
+        (outputs, repeated.is_some_and(|scan| pg_sys::contain_volatile_functions((*scan.as_ptr()).functions.cast())))
+    };
     plan.tag() == pg_sys::NodeTag::T_LockRows
         || plan.as_join().is_some_and(|join| join.joinqual().has_volatile_functions())
         || plan.downcast::<pg_sys::ValuesScan>().is_some_and(|scan| scan.values_lists().has_volatile_functions())
         || state.downcast::<pg_sys::CteScanState>().and_then(|scan| scan.cteplanstate()).is_some_and(has_side_effects)
-        || plan.targetlist().has_volatile_functions()
+        || has_volatile_outputs
+        || repeats_volatile_call
         || plan.qual().has_volatile_functions()
 }
 
@@ -78,7 +99,21 @@ impl OuterRows {
     /// # Safety
     /// The join is running its inner side, and the result is used only until that returns.
     pub unsafe fn of<'a>(join: Tree<'static, NestLoopState>) -> &'a Self {
-        let (outer, parent) = (join.plan_state().outer(), join.plan_state().estate().memory());
+        // SAFETY: the conditions are the same.
+        unsafe { Self::below(join.plan_state()) }
+    }
+
+    /// Like [`Self::of`], for the source of an INSERT.
+    ///
+    /// # Safety
+    /// The node is inserting a row, and the result is used only until it has done so.
+    pub unsafe fn of_source<'a>(writer: Tree<'static, ModifyTableState>) -> &'a Self {
+        // SAFETY: the source is the outer side of the node, and is not running.
+        unsafe { Self::below(writer.plan_state()) }
+    }
+
+    unsafe fn below<'a>(join: Tree<'static, PlanState>) -> &'a Self {
+        let (outer, parent) = (join.outer(), join.estate().memory());
         // SAFETY: a reader removes its entry when it is dropped, and `next` returns the rows of the node's own function.
         unsafe {
             &*find(outer.as_ptr()).unwrap_or_else(|| {
@@ -152,8 +187,8 @@ unsafe extern "C-unwind" fn begin_batch(address: *mut std::ffi::c_void) -> bool 
         reader.memory.reset();
         (reader.rows, reader.returned, reader.bytes, reader.batch) = (Vec::new(), 0, 0, reader.batch + 1);
         // PostgreSQL has no hook for a rescan, but it begins by calling the callbacks of the node's context.
-        if !std::mem::replace(&mut reader.awaits_rescan, true) {
-            let context = reader.join.plan_state().context();
+        if reader.join.plan().is::<pg_sys::NestLoop>() && !std::mem::replace(&mut reader.awaits_rescan, true) {
+            let context = reader.join.context();
             pg_sys::RegisterExprContextCallback(context.as_ptr(), Some(discard), address.into());
         }
         true
@@ -175,7 +210,7 @@ unsafe extern "C-unwind" fn add(address: *mut std::ffi::c_void, row: *mut TupleT
         let row = Slot::optional(row).filter(|row| !row.is_empty());
         reader.has_ended = row.is_none();
         let Some(row) = row else { return false };
-        reader.slot.get_or_insert_with(|| reader.join.plan_state().estate().new_slot_like(row));
+        reader.slot.get_or_insert_with(|| reader.join.estate().new_slot_like(row));
         let copy = reader.memory.run(|| pg_sys::ExecCopySlotMinimalTuple(row.as_ptr()));
         reader.rows.push(copy);
         reader.bytes += (*copy).t_len as usize;
