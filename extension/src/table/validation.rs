@@ -5,6 +5,7 @@ pub(super) mod expressions;
 pub(super) mod index_entries;
 pub mod index_rows;
 pub mod new_constraints;
+pub(super) mod row_test;
 
 use std::ptr::null_mut;
 

@@ -1,8 +1,12 @@
 //! Computes the keys of all rows of some data files, including deleted rows, and has the engine make a run of them.
 
-use std::{collections::HashMap, ptr::null_mut};
+use std::ptr::null_mut;
 
-use arrow_array::{RecordBatch, cast::AsArray};
+use arrow_array::{
+    RecordBatch,
+    cast::AsArray,
+    types::{Int32Type, Int64Type},
+};
 use coldfront_core::{
     index::{
         Target,
@@ -21,20 +25,23 @@ use super::{
 };
 use crate::{
     convert::target,
+    deparse::{table_scan::TableScan, template::Piece},
     engine::{indexes, row_batches::RowBatches, rowid, session},
     error::{OrRaise, Result},
     fdw,
     pg::{
         expressions,
         handles::{OpenRel, OwnedSlot, Rel, SlotKind},
-        interrupts, inval,
+        interrupts, inval, io,
         memory::in_temporary_context,
         node, subxact,
+        tree::{Tree, Walk},
     },
-    scan::batch,
+    scan::{batch, fill},
     table::{
         lake::Lake,
         lake_queries::{self, Rows},
+        validation::expressions::{Kind, kind},
     },
     validity::settings::Settings,
 };
@@ -74,24 +81,36 @@ pub fn add(
     let upload = RowBatches::new(vec![target::Target::new(1, ColumnType::Bytea, "key".into())], true);
     let mut work = Computation { lake, index, computed, upload, errors: 0 };
     work.upload.open()?;
-    let names: Vec<_> = files.iter().map(|(name, _)| quote::literal(name)).collect();
-    let select = fdw::select_list(&computed.inputs, true);
-    let sql = format!("{select} FROM {} WHERE filename IN ({})", lake.cold.table, names.join(", "));
-    let mut counts = HashMap::<String, u64>::new();
+    let names = quote::literals(files.iter().map(|(name, _)| name.as_str()));
+    // SAFETY: the result is a string.
+    let filter = unsafe { in_temporary_context(|| engine_predicate(lake, computed)) };
+    // The first row shows that the state still has its file.
+    let condition = filter.as_ref().map(|it| format!(" AND (file_row_number = 0 OR {it})")).unwrap_or_default();
+    // The name of a file would be most of the bytes of each row.
+    let sql = format!(
+        "{}, CAST(list_position([{names}], filename) - 1 AS INTEGER), file_row_number FROM {} \
+         WHERE filename IN ({names}){condition}",
+        fdw::select_list(&computed.inputs, false),
+        lake.cold.table
+    );
+    let mut counts = vec![0; files.len()];
     let add = |rows: &RecordBatch| {
-        let (names, positions) = (rows.column(computed.inputs.len()), rows.column(computed.inputs.len() + 1));
-        let (ids, mut start) = (rowid::of_batch(names, positions)?, 0);
-        // Rows with consecutive IDs are in one file.
-        for slice in ids.chunk_by(|a, b| a + 1 == *b).flat_map(|ids| ids.chunks(SLICE_ROWS)) {
+        let numbers = rows.column(rows.num_columns() - 2).as_primitive::<Int32Type>().values();
+        let (positions, mut start) = (rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>().values(), 0);
+        for slice in numbers.chunk_by(|a, b| a == b).flat_map(|same| same.chunks(SLICE_ROWS)) {
             check()?;
-            *counts.entry(names.as_string::<i32>().value(start).to_owned()).or_default() += slice.len() as u64;
+            let (at, range) = (slice[0] as usize, start..start + slice.len());
+            let file = rowid::number_of(&files[at].0)?;
+            let ids =
+                positions[range].iter().map(|position| rowid::pack(file, *position)).collect::<Result<Vec<_>>>()?;
+            counts[at] += slice.len() as u64;
             // SAFETY: the computation keeps only counts.
-            unsafe { in_temporary_context(|| work.add_rows(&rows.slice(start, slice.len()), slice)) }?;
+            unsafe { in_temporary_context(|| work.add_rows(&rows.slice(start, slice.len()), &ids)) }?;
             start += slice.len();
         }
         Ok(())
     };
-    // SAFETY: only names and counts are kept.
+    // SAFETY: only counts are kept.
     unsafe { lake_queries::scan(lake, Rows::WithDeleted, &sql, add) }?;
     work.upload.finish()?;
     // Meanwhile a function may have been replaced, and a commit may have removed a file.
@@ -100,9 +119,41 @@ pub fn add(
         now.definition == index.definition
             && now.computed.as_ref().is_some_and(|it| it.basis.writers == computed.basis.writers)
     });
-    let complete = files.iter().filter(|(name, rows)| is_unchanged && counts.get(name).unwrap_or(&0) == rows);
-    let files = complete.map(|(name, _)| name.clone()).collect();
+    let is_complete = |rows: u64, count: u64| is_unchanged && (count == rows || (filter.is_some() && count > 0));
+    let complete = files.iter().zip(counts).filter(|((_, rows), count)| is_complete(*rows, *count));
+    let files = complete.map(|((name, _), _)| name.clone()).collect();
     indexes::request(&Request::Add { target, files, input: work.upload.input })
+}
+
+/// Returns a condition for the engine that every row of a partial index meets. It has the parts of the predicate that cannot
+/// fail, and whose values are the same in every session. PostgreSQL still evaluates the whole predicate.
+fn engine_predicate(lake: &Lake, computed: &Computed) -> Option<String> {
+    let indexes = Indexes::of(lake)?;
+    // SAFETY: the state is new, and a condition without parameters needs no more of it.
+    let root = unsafe { Tree::new(node::planner_state(null_mut())) };
+    let deparse = |part: Tree| {
+        (kind(part) == Kind::Comparison).then_some(())?;
+        let copy = part.copy();
+        for var in copy.own_nodes::<pg_sys::Var>() {
+            let attribute = indexes.column(var.varattno())?.foreign_attribute;
+            // SAFETY: the node belongs to the copy, and the column of the foreign table has the same type.
+            unsafe { (*var.as_ptr()).varattno = attribute };
+        }
+        let mut deparser = TableScan::new(root, 1, lake.foreign_table, Vec::new());
+        let (sql, values) = (deparser.clause(copy).ok()?, deparser.values().clone());
+        let text = |piece: &Piece| match piece {
+            Piece::Text(text) => Some(text.clone()),
+            Piece::Values(at, ty) => {
+                let array = values[*at].downcast::<pg_sys::Const>()?.datum()?;
+                // SAFETY: the value is an array whose elements have this type.
+                unsafe { fill::list(&io::array_elements(array), *ty) }.ok()
+            }
+            _ => None,
+        };
+        sql.pieces().iter().map(text).collect::<Option<String>>().map(|text| format!("({text})"))
+    };
+    let parts: Vec<_> = computed.expressions.predicate().iter().filter_map(deparse).collect();
+    (!parts.is_empty()).then(|| parts.join(" AND "))
 }
 
 impl Computation<'_> {

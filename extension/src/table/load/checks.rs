@@ -6,24 +6,14 @@
 use pgrx::pg_sys::{self};
 
 use crate::{
-    delta::bulk::View,
     error::{Error, Result},
-    fdw::Nested,
-    pg::{
-        catalog,
-        gate::Unprivileged,
-        handles::Rel,
-        interrupts, node,
-        tree::{Tree, Walk},
-        xact,
-    },
+    pg::{catalog, gate::Unprivileged, handles::Rel, tree::Tree},
     table::{
-        cold_reader::ColdReader,
         lake::Lake,
-        scan::cold_scan::Request,
         validation::{
             expressions::{Kind, kind},
             index_rows::large_rows,
+            row_test::has_row,
         },
     },
 };
@@ -92,34 +82,8 @@ fn plain_columns(index: Rel<'_>) -> Option<Vec<i16>> {
 
 /// Fails if a cold or staged row meets `violation`. The scan may skip the rows that do not meet `conditions`.
 fn search(table: Rel<'_>, lake: &Lake, violation: Tree, conditions: &[Tree]) -> Result<()> {
-    xact::with_newest_snapshot(|snapshot| {
-        let used = violation.own_nodes::<pg_sys::Var>();
-        let request = Request {
-            needs: &|number| used.iter().any(|column| column.varattno() == number),
-            conditions,
-            nested: Nested { view: View::new(Some(lake.delta), snapshot, false)?, ..Nested::default() },
-            ..Request::all(table, snapshot)
-        };
-        let mut rows = ColdReader::open((table, lake), &request);
-        // SAFETY: the slot has every column that the condition reads, and the executor checks their types. After an error,
-        // the rollback of the subtransaction releases the scan and the executor.
-        unsafe {
-            let estate = pg_sys::CreateExecutorState();
-            let (context, test) = (
-                pg_sys::MakePerTupleExprContext(estate),
-                Unprivileged::require().prepare_conditions(node::list([violation.as_ptr()]), estate),
-            );
-            (*context).ecxt_scantuple = rows.row().as_ptr();
-            while rows.next()?.is_some() {
-                interrupts::serve();
-                if pg_sys::ExecQual(test, context) {
-                    return Err(Error::value("23514", "a row violates a constraint, or has a long value for an index"));
-                }
-                pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
-            }
-            pg_sys::FreeExecutorState(estate);
-        }
-        rows.close();
-        Ok(())
-    })
+    match has_row(table, lake, violation, conditions)? {
+        true => Err(Error::value("23514", "a row violates a constraint, or has a long value for an index")),
+        false => Ok(()),
+    }
 }

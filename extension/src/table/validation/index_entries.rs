@@ -171,11 +171,6 @@ impl Entries {
         self.info
     }
 
-    /// Whether the index has an expression or a predicate.
-    pub fn are_computed(&self) -> bool {
-        !(self.info.expressions().is_empty() && self.info.predicate().is_empty())
-    }
-
     /// Whether the access method is known to reject large values.
     pub fn have_limit(&self) -> bool {
         !matches!(self.method, Method::Other)

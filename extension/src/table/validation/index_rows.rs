@@ -8,10 +8,14 @@ use pgrx::{
     pg_sys::{self, CommandTag::CMDTAG_REINDEX},
 };
 
-use super::index_entries::{Entries, attributes};
+use super::{
+    expressions::{Kind, kind},
+    index_entries::{Entries, attributes},
+};
 use crate::{
     catalog::table_changes::{self, Change},
     error::Result,
+    fdw::Nested,
     pg::{
         catalog, compat,
         gate::Unprivileged,
@@ -88,15 +92,20 @@ unsafe fn scan(
     unsafe {
         let entries = Entries::new(index, estate, Unprivileged::require());
         let columns = index.index_attributes();
-        let conditions = match entries.are_computed() {
+        // A predicate that cannot fail only tells which rows have entries.
+        let (keys, predicate) = (entries.info().expressions(), entries.info().predicate());
+        let is_filter = kind(predicate) == Kind::Comparison;
+        let conditions = match !keys.is_empty() || !is_filter {
             true => Some(Vec::new()),
             false => entries.have_limit().then(|| large_rows(table, columns)).flatten(),
         };
-        let Some(conditions) = conditions else { return Ok(()) };
+        let Some(mut conditions) = conditions else { return Ok(()) };
+        conditions.extend(predicate.iter().filter(|_| is_filter));
         let used = attributes(index, entries.info());
         let request = Request {
             needs: &|number| used.contains(&number) || used.contains(&0),
             conditions: &conditions,
+            nested: Nested { needs_only_values: true, ..Nested::default() },
             ..Request::all(table, snapshot)
         };
         let mut rows = ColdReader::open((table, lake), &request);

@@ -2,20 +2,28 @@
 //!
 //! PostgreSQL still tests the rows that it gets, and reports the error. Without this module it would get every cold row,
 //! under its exclusive lock, which takes ten times as long as reading a heap table.
+//!
+//! The engine gets only comparisons, which cannot fail. Any other constraint is first tested on just the columns that it
+//! reads, and narrows the scan if all rows satisfy it.
 
 use std::cell::RefCell;
 
 use pgrx::pg_sys;
 
-use super::expressions::{Kind, kind};
+use super::{
+    expressions::{Kind, kind},
+    row_test::has_row,
+};
 use crate::{
     catalog::table_changes::{self, Change},
+    error::OrRaise,
     pg::{
         catalog,
         handles::{Descriptor, Rel, Stored},
         node,
         tree::{Builder, Tree, Walk},
     },
+    table::lake::Lake,
 };
 
 /// The constraints that all rows of a table are known to satisfy.
@@ -83,22 +91,39 @@ pub unsafe fn violation<'a>(table: Rel<'_>) -> Option<Tree<'a>> {
     let required = row.columns().filter(|it| it.attnotnull && !before.not_null_columns.contains(&it.attnum));
     let mut violations: Vec<_> =
         required.map(|it| build.is_null(build.column(1, table.oid(), it.attnum).node())).collect();
+    let mut computed = Vec::new();
     for (_, text) in valid_checks(row).iter().filter(|check| !before.checks.contains(check)) {
+        // A virtual column stands for an expression that the constraint does not show.
+        if row.columns().any(|column| !column.is_stored()) {
+            return None;
+        }
         // SAFETY: the text is that of an expression in the catalog.
         let check: Tree = unsafe { Tree::new(pg_sys::stringToNode(node::c_string(text)).cast()) };
-        // The scan evaluates its condition as the table's owner, and PostgreSQL as the user.
-        if kind(check) == Kind::Other || check.has_mutable_functions() {
-            return None;
+        // The scan evaluates its condition as the table's owner, and PostgreSQL as the user. The planner also reorders its
+        // parts, so an expression that can fail might do so for other rows than in PostgreSQL.
+        let folded = (kind(check) != Kind::Other && !check.has_mutable_functions()).then(|| check.folded(None));
+        match folded.filter(|folded| kind(*folded) == Kind::Comparison) {
+            Some(comparison) => violations.push(build.not(comparison)),
+            None => computed.push(is_false(check)),
         }
-        // The planner reorders the parts of a condition, so an expression that can fail might do so for other rows than in
-        // PostgreSQL. A virtual column can stand for such an expression.
-        let check = check.folded(None);
-        if kind(check) != Kind::Comparison || row.columns().any(|column| !column.is_stored()) {
-            return None;
-        }
-        violations.push(build.not(check));
     }
-    (!violations.is_empty()).then(|| with_defaults(build.or(violations), row, &changes))
+    if !computed.is_empty() {
+        let lake = Lake::of(table).or_raise()?;
+        if has_row(table, &lake, build.or(computed), &[]).or_raise() {
+            return None;
+        }
+    } else if violations.is_empty() {
+        return None;
+    }
+    Some(with_defaults(build.or(violations), row, &changes))
+}
+
+/// Unlike NOT, this test leaves the operators of the expression as they are.
+fn is_false(check: Tree<'_>) -> Tree<'_> {
+    let (arg, booltesttype) = (check.as_ptr().cast(), pg_sys::BoolTestType::IS_FALSE);
+    // SAFETY: a constraint is a boolean expression.
+    unsafe { check.builder().make(pg_sys::BooleanTest { arg, booltesttype, location: -1, ..Default::default() }) }
+        .node()
 }
 
 /// Replaces the columns that the statement has added, and that the lake therefore lacks, with their values.
