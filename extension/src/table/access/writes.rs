@@ -33,6 +33,7 @@ use crate::{
     delta::{row_identity, stubs::Stubs},
     error::OrRaise,
     pg::{
+        dead_pages,
         handles::{Rel, Slot, Snapshot},
         internals,
         statistics::{self, Counter},
@@ -141,6 +142,8 @@ pub unsafe extern "C-unwind" fn update(
             return TM_Result::TM_Ok;
         }
         before_write(table, &[new], null_mut());
+        // The TID may be that of the slot, which gets the TID of the new version.
+        let former = *at;
         let result = if tid::is_cold(*at) {
             *indexes = pg_sys::TU_UpdateIndexes::TU_All;
             update_cold(table, *at, new, command, snapshot, crosscheck, waits, &mut *failure, mode)
@@ -149,8 +152,6 @@ pub unsafe extern "C-unwind" fn update(
             if heap_change.is_blocked {
                 return TM_Result::TM_BeingModified;
             }
-            // The TID may be that of the slot, which gets the TID of the new version.
-            let former = *at;
             let result = update_in_heap();
             if result == TM_Result::TM_Ok {
                 capture::note_removed(table, former);
@@ -167,8 +168,11 @@ pub unsafe extern "C-unwind" fn update(
                 None => result,
             }
         };
+        if result == TM_Result::TM_Ok {
+            dead_pages::note_row(table, new.tid());
+        }
         if result == TM_Result::TM_Ok && *mode == LockTupleMode::LockTupleNoKeyExclusive {
-            keys::note_unchanged(table.oid(), new.tid(), Vec::new());
+            keys::note_unchanged(table.oid(), (former, new.tid()), Vec::new());
         }
         result
     }
@@ -220,7 +224,7 @@ unsafe extern "C-unwind" fn update_cold(
             }
             row.remove(stubs, stub, Some((new.tid(), identity.hash)), command);
             if !keeps_key {
-                keys::note_unchanged(table.oid(), new.tid(), row.changed_keys(new));
+                keys::note_unchanged(table.oid(), (at, new.tid()), row.changed_keys(new));
             }
             if triggers::of(table).is_some_and(|triggers| triggers.trig_update_after_row) {
                 row.remember();

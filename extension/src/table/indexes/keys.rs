@@ -23,38 +23,89 @@ use pgrx::{
 
 use crate::{
     catalog::real_tables,
-    delta::bulk,
+    delta::{bulk, row_identity},
     engine::rowid,
     error::OrRaise,
     pg::{
-        handles::{Rel, Snapshot},
+        handles::{OwnedSlot, Rel, Snapshot},
+        internals,
+        memory::in_temporary_context,
+        tree::Tree,
         xact,
     },
-    table::{access::cold_row::is_visible, index_key::Key, lake::Lake, originals::original},
+    table::{
+        access::{cold_row::is_visible, old_rows},
+        index_key::Key,
+        lake::Lake,
+        originals::original,
+        tid,
+        validation::index_entries::attributes,
+    },
 };
 use lake_state::LakeState;
 
+/// The change of a row by an UPDATE.
+struct Updated {
+    table: pg_sys::Oid,
+    /// The TIDs of the two versions.
+    old: ItemPointerData,
+    new: u64,
+    /// The columns of unique keys that it has changed.
+    changed: Vec<i16>,
+    /// The old version can be read until this transaction ends.
+    writer: u64,
+}
+
 thread_local! {
-    /// The row that the last write created if it was an UPDATE, and the columns of unique keys that it changed.
-    static UPDATED: RefCell<Option<(pg_sys::Oid, u64, Vec<i16>)>> = const { RefCell::new(None) };
+    /// The last write, if it was an UPDATE.
+    static UPDATED: RefCell<Option<Updated>> = const { RefCell::new(None) };
     /// The state of the lake in which the last check for a duplicate began. It is unknown if that check needed no state.
     static CHECKED: Cell<LakeState> = const { Cell::new(LakeState::UNKNOWN) };
 }
 
 /// Records that a new version of a row has the keys of the old one, except for those with a `changed` column. No cold row
 /// can have such a key.
-pub fn note_unchanged(table: pg_sys::Oid, at: ItemPointerData, changed: Vec<i16>) {
-    UPDATED.set(Some((table, rowid::of_delta(at), changed)));
+pub fn note_unchanged(table: pg_sys::Oid, (old, new): (ItemPointerData, ItemPointerData), changed: Vec<i16>) {
+    UPDATED.set(Some(Updated { table, old, new: rowid::of_delta(new), changed, writer: xact::id_if_any() }));
 }
 
 /// Whether the last write has kept a row's key in an index on plain columns. It cannot fail.
 fn has_kept_key(table: Rel<'_>, index: Rel<'_>, at: ItemPointerData) -> bool {
     UPDATED.with_borrow(|updated| {
-        updated.as_ref().is_some_and(|(own, row, changed)| {
-            (*own, *row) == (table.oid(), rowid::of_delta(at))
-                && !index.key_attributes().iter().any(|number| changed.contains(number))
+        updated.as_ref().is_some_and(|it| {
+            (it.table, it.new) == (table.oid(), rowid::of_delta(at))
+                && !index.key_attributes().iter().any(|number| it.changed.contains(number))
         })
     })
+}
+
+/// Like [`has_kept_key`], for an index with expressions or a predicate. The write must have kept all columns that they read.
+#[pg_guard]
+unsafe extern "C-unwind" fn has_kept_inputs(
+    table: Rel<'_>,
+    index: Rel<'_>,
+    info: *mut pg_sys::IndexInfo,
+    at: ItemPointerData,
+) -> bool {
+    let is_last =
+        |it: &&Updated| (it.table, it.new, it.writer) == (table.oid(), rowid::of_delta(at), xact::id_if_any());
+    let Some(former) = UPDATED.with_borrow(|updated| updated.as_ref().filter(is_last).map(|it| it.old)) else {
+        return false;
+    };
+    // SAFETY: the slots are made for the table, `info` describes the index, and the answer is a boolean.
+    unsafe {
+        in_temporary_context(|| {
+            let (old, new) = (OwnedSlot::for_table(table), OwnedSlot::for_table(table));
+            let has_old = match tid::is_cold(former) {
+                true => tid::row(former).is_some_and(|id| old_rows::fetch(table.oid(), id, old.get()).is_ok()),
+                false => internals::fetch_stored(table, former, Snapshot::any(), old.get()),
+            };
+            let is_kept = |number: i16| number > 0 && row_identity::is_same(old.get(), new.get(), number);
+            has_old
+                && internals::fetch_stored(table, at, Snapshot::any(), new.get())
+                && attributes(index, Tree::new(info)).into_iter().all(is_kept)
+        })
+    }
 }
 
 /// Forgets the last write, before the next one.
@@ -126,10 +177,10 @@ pub unsafe extern "C-unwind" fn insert(
         let insert_entry = || original!(index, aminsert(index, values, nulls, at, table, check, is_unchanged, info));
         let (table, index) = (Rel::new(table), Rel::new(index));
         // `is_unchanged` is only a hint. A row with a deferred check may be a duplicate already.
-        let keeps_key = has_kept_key(table, index, *at)
-            && index.index_form().is_immediate
-            && (*info).ii_Predicate.is_null()
-            && (*info).ii_Expressions.is_null();
+        let keeps_key = index.index_form().is_immediate
+            && has_kept_key(table, index, *at)
+            && (((*info).ii_Predicate.is_null() && (*info).ii_Expressions.is_null())
+                || (index.index_form().is_valid && has_kept_inputs(table, index, info, *at)));
         // PostgreSQL checks a key WITHOUT OVERLAPS like an exclusion constraint, by a search after the insertion.
         let is_checked_here = check != IndexUniqueCheck::UNIQUE_CHECK_NO && !index.index_form().is_exclusion;
         // The last scan of a concurrent build inserts existing rows, which a drain may have copied to the lake meanwhile.
