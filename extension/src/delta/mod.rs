@@ -48,6 +48,7 @@ pub mod shmem;
 pub mod stale_snapshot;
 pub mod stand_ins;
 pub mod stubs;
+pub mod successors;
 pub mod tokens;
 mod tombstones;
 pub mod unverified;

@@ -4,7 +4,7 @@ use std::ptr::null_mut;
 
 use pgrx::pg_sys;
 
-use super::{row_identity, shmem, unverified};
+use super::{row_identity, shmem, successors, unverified};
 use crate::{
     error::Result,
     pg::{
@@ -29,6 +29,7 @@ impl<'a> Copies<'a> {
     /// The transaction must have locked out the writers of the rows.
     pub fn open(table: Rel<'a>) -> Self {
         shmem::note_packing();
+        successors::forget();
         // A deferred check skips a row that has moved by then, and a running statement would skip it too.
         table.check_not_in_use(c"drain");
         Locks::of(table).widen();

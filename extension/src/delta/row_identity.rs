@@ -31,6 +31,7 @@ pub struct Identity {
     pub key: Vec<u8>,
     /// The hash of those columns if they are unique, and otherwise of the whole row.
     pub hash: i64,
+    pub is_unique: bool,
 }
 
 pub fn of(table: Rel<'_>, row: Slot<'_>) -> Identity {
@@ -43,7 +44,7 @@ pub fn of(table: Rel<'_>, row: Slot<'_>) -> Identity {
     let has_primary_key = table.read(|entry| entry.rd_pkindex) != pg_sys::InvalidOid;
     let is_unique = has_primary_key || (!key.is_empty() && columns.iter().all(|number| row.column(number).is_some()));
     let hash = if is_unique { io::hash(&key) } else { of_values(row) };
-    Identity { key, hash: hash as i64 }
+    Identity { key, hash: hash as i64, is_unique }
 }
 
 /// A cheap test that a new version has the identity of the stored row at a TID. It may fail to notice that.

@@ -25,24 +25,31 @@ use super::{
         COLUMNS, FILE, INDEX_COLUMNS, KEY_HASH, NUMBER, POSITION, SUCCESSOR, attribute, is_in_table, timeline_bits,
     },
     row_identity::Identity,
-    search, tombstones,
+    search,
+    successors::{self, Group, HeapRow, Link},
+    tombstones,
 };
 use crate::{
     engine::{rowid, session},
+    error::OrRaise,
     pg::{
         catalog,
         handles::{Field, Rel, Snapshot, Tuple},
-        index, internals, interrupts, locks, predicate,
+        index::{self, Inserter},
+        internals, interrupts, locks, predicate,
         scans::{Key, KeyScan},
         sequence, xact,
     },
 };
 
+/// The columns of the indexes. A stub can be found once it has the second entry.
+const INDEXES: [&[usize]; 2] = [&[KEY_HASH], &INDEX_COLUMNS];
+
 /// The TID and the identity of a row's newest version.
 pub type Successor = (pg_sys::ItemPointerData, i64);
 
-/// The open delta of a real table.
-pub struct Stubs<'a>(Rel<'a>);
+/// The open delta of a real table, and its indexes if it is about to get many rows.
+pub struct Stubs<'a>(Rel<'a>, Option<[Inserter; 2]>);
 
 #[derive(Clone, Copy)]
 pub struct Stub {
@@ -95,6 +102,27 @@ pub struct Tombstone {
     pub own_command: Option<u32>,
 }
 
+/// The tombstone of an UPDATE.
+struct Update {
+    stub: Stub,
+    location: Location,
+    number: i64,
+    successor: pg_sys::ItemPointerData,
+}
+
+impl Update {
+    fn read(tuple: Tuple<'_>) -> Option<Self> {
+        let stub = Stub::read(tuple);
+        let successor = stub.tombstone?.successor?;
+        let location = Location::new(tuple.text(attribute(FILE))?, tuple.number(attribute(POSITION))?);
+        Some(Self { stub, location, number: tuple.number(attribute(NUMBER))?, successor })
+    }
+
+    fn link(&self) -> Link {
+        self.location.link(self.successor)
+    }
+}
+
 /// The outcome of locking a cold row.
 pub enum Lock {
     Held(Stub),
@@ -108,7 +136,18 @@ impl Stubs<'_> {
         if lock >= pg_sys::RowExclusiveLock {
             super::written::note_stubs(delta);
         }
-        catalog::with_relation(delta, lock, |delta| f(&Stubs(delta)))
+        catalog::with_relation(delta, lock, |delta| f(&Stubs(delta, None)))
+    }
+
+    /// Like [`Self::with`], for writing many rows.
+    ///
+    /// # Safety
+    /// `f` does not reset the current memory context.
+    pub(super) unsafe fn with_indexes<T>(delta: pg_sys::Oid, f: impl FnOnce(&Stubs<'_>) -> T) -> T {
+        Self::with(delta, pg_sys::RowExclusiveLock, |stubs| {
+            // SAFETY: the indexes are closed when `f` returns.
+            f(&Stubs(stubs.0, Some(INDEXES.map(|columns| unsafe { Inserter::open(stubs.0, columns) }))))
+        })
     }
 
     /// A cheap test that the delta has no stub, not even an invisible one.
@@ -295,6 +334,13 @@ impl Stubs<'_> {
     /// Inserts a tombstone for a location that has no stub.
     pub fn insert_tombstone(&self, location: Location, number: i64, successor: Option<Successor>, command: u32) {
         self.add_index_entries(self.0.insert_tuple(&location.tombstone(number, successor), command, 0));
+        self.note_successor(&location, successor);
+    }
+
+    fn note_successor(&self, location: &Location, successor: Option<Successor>) {
+        if let Some((at, hash)) = successor {
+            successors::add(self.0.oid(), hash, || location.link(at));
+        }
     }
 
     fn next_number(&self) -> i64 {
@@ -306,26 +352,40 @@ impl Stubs<'_> {
 
     /// Turns a stub that [`Self::lock`] has returned into a tombstone.
     pub fn remove_row(&self, id: u64, stub: Stub, successor: Option<Successor>, command: u32) {
-        self.replace(stub, Location::of(id).tombstone(self.next_number(), successor), command);
+        self.replace(stub, (&Location::of(id), self.next_number()), successor, command);
     }
 
-    /// Passes a change of a row in the heap part on to the tombstone of its cold version, if it has one. `rank` gets the
-    /// successor of each tombstone with the row's hash. It returns `None` if that is another row, and the lowest rank wins.
+    /// Passes a change of a row in the heap part on to the tombstone of its cold version, if it has one. If no tombstone
+    /// names the row, any with its identity will do whose successor `is_stale`.
     pub fn update_successor(
         &self,
-        hash: i64,
-        rank: impl Fn(pg_sys::ItemPointerData) -> Option<u8>,
+        row: HeapRow,
+        is_stale: impl Fn(pg_sys::ItemPointerData) -> bool,
         successor: Option<Successor>,
         command: u32,
     ) {
         let (mode, wait) = (pg_sys::LockTupleMode::LockTupleNoKeyExclusive, pg_sys::LockWaitPolicy::LockWaitSkip);
         // A tombstone that is locked belongs to an equal row, which another transaction is changing.
-        let is_free = |(stub, ..): &(Stub, _, _)| self.lock_tuple(stub.at, mode, wait) == pg_sys::TM_Result::TM_Ok;
-        let ranked = |found: (Stub, _, _)| Some((rank(found.0.tombstone?.successor?)?, found));
-        let mut candidates: Vec<_> = self.updates_with(hash).into_iter().filter_map(ranked).collect();
-        candidates.sort_by_key(|(rank, _)| *rank);
-        if let Some((stub, location, number)) = candidates.into_iter().map(|(_, found)| found).find(is_free) {
-            self.replace(stub, location.tombstone(number, successor), command);
+        let is_free = |update: &Update| self.lock_tuple(update.stub.at, mode, wait) == pg_sys::TM_Result::TM_Ok;
+        let find_stale = |group: &mut Group| {
+            let (mut locked, mut found) = (Vec::new(), None);
+            while found.is_none()
+                && let Some(link) = group.doubtful.pop()
+            {
+                interrupts::serve();
+                match self.update_of(row.hash, link).filter(|update| is_stale(update.successor)) {
+                    Some(update) if is_free(&update) => found = Some(update),
+                    Some(_) => locked.push(link),
+                    None => {}
+                }
+            }
+            group.doubtful.extend(locked);
+            found
+        };
+        let own = self.updates_to(row).into_iter().find(is_free);
+        if let Some(update) = own.or_else(|| (!row.is_unique).then(|| self.with_group(row, find_stale)).flatten()) {
+            successors::remove(self.0.oid(), row.hash, || update.link());
+            self.replace(update.stub, (&update.location, update.number), successor, command);
         }
     }
 
@@ -337,8 +397,8 @@ impl Stubs<'_> {
     }
 
     /// Updates a stub that this transaction has locked.
-    fn replace(&self, stub: Stub, fields: [Field; COLUMNS], command: u32) {
-        let tuple = Tuple::form(self.0.descriptor(), &fields);
+    fn replace(&self, stub: Stub, (location, number): (&Location, i64), successor: Option<Successor>, command: u32) {
+        let tuple = Tuple::form(self.0.descriptor(), &location.tombstone(number, successor));
         let (mut old, mut failure, mut mode, mut entries) = (stub.at, pg_sys::TM_FailureData::default(), 0, 0);
         let (delta, old, new) = (self.0.as_ptr(), &raw mut old, tuple.as_ptr());
         let (failure, no_check) = (&raw mut failure, std::ptr::null_mut());
@@ -350,13 +410,18 @@ impl Stubs<'_> {
         if entries == pg_sys::TU_UpdateIndexes::TU_All {
             self.add_index_entries(tuple);
         }
+        self.note_successor(location, successor);
     }
 
     /// Returns the tombstones that carry the FOR KEY SHARE locks on the cold version of a row in the heap part. An UPDATE that
-    /// keeps the key does not wait for those, so whoever removes the key later has to. `is_own` gets each successor.
-    pub fn with_key_locks(&self, hash: i64, is_own: impl Fn(pg_sys::ItemPointerData) -> bool) -> Vec<Stub> {
-        let stubs = self.updates_with(hash).into_iter().map(|(stub, ..)| stub);
-        stubs.filter(|stub| stub.tombstone.and_then(|tombstone| tombstone.successor).is_some_and(&is_own)).collect()
+    /// keeps the key does not wait for those, so whoever removes the key later has to.
+    pub fn with_key_locks(&self, row: HeapRow) -> Vec<Stub> {
+        self.updates_to(row).into_iter().map(|update| update.stub).collect()
+    }
+
+    /// Whether a row in the heap part, or an equal one, may be the successor of a tombstone.
+    pub fn may_refer_to(&self, row: HeapRow) -> bool {
+        if row.is_unique { !self.updates_to(row).is_empty() } else { !self.with_group(row, |group| group.is_empty()) }
     }
 
     /// Locks such a tombstone exclusively. Returns false instead of blocking if `wait` says so.
@@ -364,17 +429,29 @@ impl Stubs<'_> {
         self.lock_tuple(stub.at, pg_sys::LockTupleMode::LockTupleExclusive, wait) != pg_sys::TM_Result::TM_WouldBlock
     }
 
-    /// Returns the tombstones whose successors have an identity, with their locations and numbers.
-    fn updates_with(&self, key_hash: i64) -> Vec<(Stub, Location, i64)> {
-        let update = |tuple: Tuple<'_>| {
-            let stub = Some(Stub::read(tuple)).filter(|stub| stub.tombstone.is_some_and(|t| t.successor.is_some()))?;
-            let location = Location::new(tuple.text(attribute(FILE))?, tuple.number(attribute(POSITION))?);
-            Some((stub, location, tuple.number(attribute(NUMBER))?))
-        };
-        xact::with_newest_snapshot(|snapshot| {
-            let mut scan = self.scan(Some(key_hash), snapshot);
-            std::iter::from_fn(|| scan.next().map(update)).flatten().collect()
-        })
+    /// Returns the tombstones whose successor is a row in the heap part.
+    fn updates_to(&self, row: HeapRow) -> Vec<Update> {
+        if row.is_unique {
+            return xact::with_newest_snapshot(|snapshot| self.updates_with(row.hash, snapshot));
+        }
+        let links = self.with_group(row, |group| group.links_to(row));
+        links.into_iter().filter_map(|link| self.update_of(row.hash, link)).collect()
+    }
+
+    /// Returns the tombstones whose successors have an identity.
+    fn updates_with(&self, key_hash: i64, snapshot: Snapshot<'_>) -> Vec<Update> {
+        self.scan(Some(key_hash), snapshot).collect(Update::read).into_iter().flatten().collect()
+    }
+
+    fn with_group<T>(&self, row: HeapRow, f: impl FnOnce(&mut Group) -> T) -> T {
+        let read = |snapshot: Snapshot<'_>| self.updates_with(row.hash, snapshot).iter().map(Update::link).collect();
+        successors::with_group(self.0.oid(), row, read, f)
+    }
+
+    /// Returns the tombstone of a link, unless it has been changed or drained since.
+    fn update_of(&self, hash: i64, (successor, id): Link) -> Option<Update> {
+        let update = xact::with_newest_snapshot(|snapshot| self.visit(id, snapshot, Update::read))??;
+        (update.stub.hash == hash && rowid::from_item_pointer(update.successor) == successor).then_some(update)
     }
 
     /// At SERIALIZABLE, records a conflict with each concurrent transaction that has changed a cold row with an identity, or
@@ -427,10 +504,11 @@ impl Stubs<'_> {
         KeyScan::untracked(self.0, key.and_then(|_| index::valid(self.0, &[KEY_HASH])), snapshot, key.as_slice())
     }
 
-    /// A stub can be found once it has the second entry.
     fn add_index_entries(&self, stored: Tuple<'_>) {
-        index::insert(self.0, &[KEY_HASH], stored);
-        index::insert(self.0, &INDEX_COLUMNS, stored);
+        match &self.1 {
+            Some(open) => open.iter().for_each(|inserter| inserter.add(self.0, stored)),
+            None => INDEXES.into_iter().for_each(|columns| index::insert(self.0, columns, stored)),
+        }
     }
 }
 
@@ -447,6 +525,10 @@ impl Location {
 
     fn of(id: u64) -> Self {
         rowid::resolve(id, Self::new)
+    }
+
+    fn link(&self, successor: pg_sys::ItemPointerData) -> Link {
+        (rowid::from_item_pointer(successor), rowid::of_file(&self.file, self.position).or_raise())
     }
 
     /// Returns the columns of a stub that only carries locks.

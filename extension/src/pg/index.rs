@@ -50,28 +50,55 @@ pub fn valid(relation: Rel<'_>, columns: &[usize]) -> Option<pg_sys::Oid> {
     on_columns(relation, columns, |index| index.is_valid).pop()
 }
 
-/// Adds an entry for a stored row to each index on these columns.
-pub fn insert(relation: Rel<'_>, columns: &[usize], row: Tuple<'_>) {
-    let (mut values, mut nulls) = (Vec::new(), Vec::new());
-    for at in columns {
-        assert_eq!(row.descriptor().attribute(*at).atttypid, relation.descriptor().attribute(*at).atttypid);
-        let value = row.column(*at as i16 + 1);
-        values.push(value.unwrap_or(pg_sys::Datum::null()));
-        nulls.push(value.is_none());
-    }
-    for index in on_columns(relation, columns, |index| index.is_ready) {
-        let opened = OpenRel::open(index, pg_sys::RowExclusiveLock);
-        let check = match opened.get().index_form().is_unique {
-            true => pg_sys::IndexUniqueCheck::UNIQUE_CHECK_YES,
-            false => pg_sys::IndexUniqueCheck::UNIQUE_CHECK_NO,
-        };
-        let (index, values, nulls) = (opened.get().as_ptr(), values.as_mut_ptr(), nulls.as_mut_ptr());
-        // SAFETY: the index has exactly these columns, whose types have been checked.
-        unsafe {
+/// The open indexes of a table on some columns. Its descriptions are in the memory context in which it was created.
+pub struct Inserter {
+    table: pg_sys::Oid,
+    columns: &'static [usize],
+    indexes: Vec<(OpenRel, pg_sys::IndexUniqueCheck::Type, *mut pg_sys::IndexInfo)>,
+}
+
+impl Inserter {
+    const COLUMNS_MAX: usize = 2;
+
+    /// # Safety
+    /// The current memory context is not reset while the result is in use.
+    pub unsafe fn open(relation: Rel<'_>, columns: &'static [usize]) -> Self {
+        let open = |index| {
+            let opened = OpenRel::open(index, pg_sys::RowExclusiveLock);
+            let check = match opened.get().index_form().is_unique {
+                true => pg_sys::IndexUniqueCheck::UNIQUE_CHECK_YES,
+                false => pg_sys::IndexUniqueCheck::UNIQUE_CHECK_NO,
+            };
             let info = Unprivileged::enter_for(relation, |token| token.index_info(opened.get()));
-            pg_sys::index_insert(index, values, nulls, &mut row.tid(), relation.as_ptr(), check, false, info);
+            (opened, check, info)
+        };
+        let indexes = on_columns(relation, columns, |index| index.is_ready).into_iter().map(open).collect();
+        Self { table: relation.oid(), columns, indexes }
+    }
+
+    /// Adds an entry for a stored row to each index.
+    pub fn add(&self, relation: Rel<'_>, row: Tuple<'_>) {
+        assert_eq!(relation.oid(), self.table, "the indexes belong to the table");
+        let (mut values, mut nulls) = ([pg_sys::Datum::null(); Self::COLUMNS_MAX], [true; Self::COLUMNS_MAX]);
+        for (place, at) in self.columns.iter().enumerate() {
+            assert_eq!(row.descriptor().attribute(*at).atttypid, relation.descriptor().attribute(*at).atttypid);
+            let value = row.column(*at as i16 + 1);
+            (values[place], nulls[place]) = (value.unwrap_or(pg_sys::Datum::null()), value.is_none());
+        }
+        for (opened, check, info) in &self.indexes {
+            let (index, values, nulls) = (opened.get().as_ptr(), values.as_mut_ptr(), nulls.as_mut_ptr());
+            // SAFETY: the index has exactly these columns, whose types have been checked.
+            unsafe {
+                pg_sys::index_insert(index, values, nulls, &mut row.tid(), relation.as_ptr(), *check, false, *info)
+            };
         }
     }
+}
+
+/// Adds an entry for a stored row to each index on these columns.
+pub fn insert(relation: Rel<'_>, columns: &'static [usize], row: Tuple<'_>) {
+    // SAFETY: the inserter is used only here.
+    unsafe { Inserter::open(relation, columns) }.add(relation, row);
 }
 
 /// Whether a relation has a unique index.

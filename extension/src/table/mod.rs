@@ -78,7 +78,7 @@ pub use lake::is_loading_dump;
 
 use crate::{
     catalog::{real_tables, table_changes},
-    delta::{base_snapshots, heap_part, stand_ins},
+    delta::{base_snapshots, heap_part, stand_ins, successors},
 };
 
 /// Forgets the state of a transaction. Cannot fail.
@@ -94,6 +94,7 @@ pub fn end_transaction() {
         access::old_rows::reset();
         access::overtaken::forget();
         stand_ins::end_transaction();
+        successors::forget();
         tid::reset();
         system_columns::xmin::forget();
         system_columns::current_of::forget();
@@ -106,6 +107,7 @@ pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
     access::statement::forget_from(id);
     access::old_rows::abort_subtransaction(id);
+    successors::forget();
     base_snapshots::forget_checks();
     access::overtaken::forget();
     system_columns::xmin::forget();

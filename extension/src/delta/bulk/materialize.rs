@@ -29,11 +29,14 @@ impl BulkWrite {
         }
         let (table, mut written) = (OpenRel::table(self.heap_part, pg_sys::RowExclusiveLock), Amount::default());
         let mut add_all = |indexes: Option<&Copies<'_>>| {
-            Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| {
-                let parts = (table.get(), indexes, stubs);
-                // SAFETY: the spool has the row type of the heap part. The rows are only inserted and counted.
-                unsafe { self.add_each(|id, row| self.add_to_real_table(parts, (id, row), &mut written)) }
-            })
+            // SAFETY: the spool has the row type of the heap part. The rows are only inserted and counted, each in a memory
+            // context of its own.
+            unsafe {
+                Stubs::with_indexes(self.delta, |stubs| {
+                    let parts = (table.get(), indexes, stubs);
+                    self.add_each(|id, row| self.add_to_real_table(parts, (id, row), &mut written))
+                })
+            }
         };
         match self.kind == ModifyKind::Update && !table.get().indexes().is_empty() {
             // The expressions of indexes are the owner's code.

@@ -64,6 +64,8 @@ struct Known {
     changes: Option<HashMap<i64, bool>>,
     /// The drained rows that the snapshot sees in the heap part, by the hash of their values.
     originals: Option<HashMap<u64, Vec<ItemPointerData>>>,
+    /// For such a hash, how many of the first new rows and of the first originals are known to be paired.
+    paired: HashMap<u64, (usize, usize)>,
 }
 
 /// The live rows of one state of a table, as far as they have been asked for.
@@ -279,9 +281,12 @@ impl<'a> Overtaken<'a> {
     fn stand_in(&mut self, row: Slot<'_>) -> Result<Option<u64>> {
         let (original, values) = (row.tid(), row_identity::of_values(row));
         let known = stand_ins::of(self.lake.table, original);
+        let paired = self.known.paired.get(&values).map_or(0, |paired| paired.0);
         let copies = self.new_rows()?.by_values.get(&values).map(Vec::as_slice).unwrap_or_default();
-        let fits = |id: &u64| known.map_or_else(|| !stand_ins::include(*id), |known| known == *id);
-        let Some(id) = copies.iter().copied().find(fits) else { return Ok(None) };
+        let paired = paired + copies[paired..].iter().take_while(|id| stand_ins::include(**id)).count();
+        let found = known.map_or_else(|| copies.get(paired).copied(), |known| copies.contains(&known).then_some(known));
+        self.known.paired.entry(values).or_default().0 = paired;
+        let Some(id) = found else { return Ok(None) };
         self.pair(original, id);
         old_rows::remember(id, row, true).map(|()| Some(id))
     }
@@ -295,8 +300,11 @@ impl<'a> Overtaken<'a> {
         if !self.new_rows()?.by_values.contains_key(&values) {
             return Ok(false);
         }
+        let paired = self.known.paired.get(&values).map_or(0, |paired| paired.1);
         let equal = self.originals().get(&values).map(Vec::as_slice).unwrap_or_default();
-        let original = equal.iter().copied().find(|original| stand_ins::of(table, *original).is_none());
+        let paired = paired + equal[paired..].iter().take_while(|at| stand_ins::of(table, **at).is_some()).count();
+        let original = equal.get(paired).copied();
+        self.known.paired.entry(values).or_default().1 = paired;
         Ok(original.inspect(|original| self.pair(*original, id)).is_some())
     }
 }

@@ -20,6 +20,7 @@ use crate::{
     delta::{
         row_identity,
         stubs::{Stub, Stubs},
+        successors::HeapRow,
     },
     error::OrRaise,
     pg::{
@@ -42,24 +43,11 @@ pub fn moved() -> ItemPointerData {
 pub struct HeapChange {
     /// Another transaction has locked the key, and the statement must not wait.
     pub is_blocked: bool,
-    /// A tombstone may refer to this version of the row by `hash`, and must be updated after the change.
+    /// A tombstone may refer to this version of the row, and must be updated after the change.
     pub affects_tombstone: bool,
     /// The change removes the row's key, on which others may hold FOR KEY SHARE locks through the tombstone.
     ends_key_locks: bool,
-    hash: i64,
-    /// The table may have equal rows, which only their TIDs tell apart.
-    is_keyless: bool,
-    at: ItemPointerData,
-}
-
-impl HeapChange {
-    fn is_at(&self, successor: ItemPointerData) -> bool {
-        !self.is_keyless || itemptr::item_pointer_get_both(successor) == itemptr::item_pointer_get_both(self.at)
-    }
-
-    fn tombstones(&self, stubs: &Stubs) -> Vec<Stub> {
-        stubs.with_key_locks(self.hash, |successor| self.is_at(successor))
-    }
+    row: HeapRow,
 }
 
 /// Runs before a row of the heap part is deleted, locked exclusively or replaced by `new`. If that takes
@@ -76,9 +64,7 @@ pub extern "C-unwind" fn prepare_change(
         is_blocked: false,
         affects_tombstone: false,
         ends_key_locks: false,
-        hash: 0,
-        is_keyless: false,
-        at,
+        row: HeapRow { at, xmin: pg_sys::InvalidTransactionId, hash: 0, is_unique: false, has_key: false },
     };
     // A tombstone is as old as its successor, so none can appear for this row later. Most updates need not lock the delta.
     let has_no_tombstone =
@@ -93,16 +79,15 @@ pub extern "C-unwind" fn prepare_change(
     let describe = || {
         let old = stored_identity(table, at, Snapshot::any());
         let new = new.map(|new| row_identity::of(table, new));
-        let affects_tombstone = |old: &row_identity::Identity| {
-            returns_to_lake || old.key.is_empty() || new.as_ref().is_none_or(|new| new.hash != old.hash)
+        // Only their TIDs tell equal rows apart, so the tombstone follows each change of a row that may have an equal.
+        let affects_tombstone = |(old, _): &(row_identity::Identity, _)| {
+            returns_to_lake || !old.is_unique || new.as_ref().is_none_or(|new| new.hash != old.hash)
         };
-        let Some(old) = old.filter(affects_tombstone) else { return without_tombstone };
-        let heap_change =
-            HeapChange { affects_tombstone: true, hash: old.hash, is_keyless: old.key.is_empty(), ..without_tombstone };
+        let Some((old, xmin)) = old.filter(affects_tombstone) else { return without_tombstone };
+        let row = HeapRow { at, xmin, hash: old.hash, is_unique: old.is_unique, has_key: !old.key.is_empty() };
+        let heap_change = HeapChange { affects_tombstone: true, row, ..without_tombstone };
         if lake.keeps_hot_rows && !lake.holds_rows() {
-            if Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.with_key_locks(old.hash, |_| true))
-                .is_empty()
-            {
+            if !Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.may_refer_to(row)) {
                 return without_tombstone;
             }
             // The row may be above the cutoff now, but a drain would remove its tombstone.
@@ -111,7 +96,7 @@ pub extern "C-unwind" fn prepare_change(
         if new.is_some_and(|new| new.key == old.key) {
             return heap_change;
         }
-        let tombstones = Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| heap_change.tombstones(stubs));
+        let tombstones = Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.with_key_locks(row));
         let mut others: Vec<_> = tombstones.iter().flat_map(Stub::holders).collect();
         others.retain(|xid| !xact::is_own(*xid));
         let is_blocked = !others.is_empty() && wait != LockWaitPolicy::LockWaitBlock;
@@ -126,7 +111,8 @@ pub extern "C-unwind" fn prepare_change(
 /// Returns false instead of blocking if `wait` says so.
 #[pg_guard]
 pub extern "C-unwind" fn end_key_locks(table: Rel<'_>, change: HeapChange, wait: LockWaitPolicy::Type) -> bool {
-    let exclude = |stubs: &Stubs| change.tombstones(stubs).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
+    let exclude =
+        |stubs: &Stubs| stubs.with_key_locks(change.row).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
     let lake = change.ends_key_locks.then(|| Lake::of(table).or_raise()).flatten();
     // SAFETY: the answer is a boolean.
     lake.is_none_or(|lake| unsafe { in_temporary_context(|| Stubs::with(lake.delta, pg_sys::RowShareLock, exclude)) })
@@ -148,12 +134,9 @@ pub extern "C-unwind" fn update_tombstone(
         let successor = new.map(|new| (new.tid(), row_identity::of(table, new).hash));
         let successor = successor.or(moves.then(|| (moved(), 0)));
         // VACUUM FULL and a restore leave tombstones whose successors are stale. Any of those can stand for the row.
-        let rank = |at| match change.is_at(at) {
-            true => Some(0),
-            false => (identity_at(table, at) != Some(change.hash)).then_some(1),
-        };
+        let is_stale = |at| identity_at(table, at) != Some(change.row.hash);
         Stubs::with(lake.delta, pg_sys::RowExclusiveLock, |stubs| {
-            stubs.update_successor(change.hash, rank, successor, command)
+            stubs.update_successor(change.row, is_stale, successor, command)
         });
     };
     // SAFETY: only the delta keeps anything of this work.
@@ -165,11 +148,19 @@ fn identity_at(table: Rel<'_>, at: ItemPointerData) -> Option<i64> {
     if itemptr::item_pointer_get_both(at).0 >= table.blocks() {
         return None;
     }
-    xact::with_newest_snapshot(|snapshot| stored_identity(table, at, snapshot)).map(|identity| identity.hash)
+    xact::with_newest_snapshot(|snapshot| stored_identity(table, at, snapshot)).map(|(identity, _)| identity.hash)
 }
 
-fn stored_identity(table: Rel<'_>, at: ItemPointerData, snapshot: Snapshot<'_>) -> Option<row_identity::Identity> {
+/// Returns the identity of a row, and the transaction that has written it.
+fn stored_identity(
+    table: Rel<'_>,
+    at: ItemPointerData,
+    snapshot: Snapshot<'_>,
+) -> Option<(row_identity::Identity, pg_sys::TransactionId)> {
     let row = OwnedSlot::for_table(table);
     // SAFETY: the slot was made for this table.
-    unsafe { internals::fetch_stored(table, at, snapshot, row.get()) }.then(|| row_identity::of(table, row.get()))
+    unsafe { internals::fetch_stored(table, at, snapshot, row.get()) }.then(|| {
+        let header = row.get().header();
+        (row_identity::of(table, row.get()), if header.is_frozen() { pg_sys::FrozenTransactionId } else { header.xmin })
+    })
 }
