@@ -6,6 +6,9 @@
 //!
 //! The positions are valid if the scan reads the snapshot in which they were found ([`base_snapshots`]), or one that
 //! only appends to it. Only otherwise are they looked up in the files ([`conflicts`]).
+//!
+//! A statement can run a lookup for each row, and add a tombstone after each. Those are found in the state that has been
+//! checked, so a transaction repeats the check only if that state has changed, or if it may see others' new tombstones.
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -13,21 +16,42 @@ use coldfront_core::{frame::Scope, ident::TableRef};
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
-use super::{base_snapshots, conflicts, overlay::Source, search};
+use super::{base_snapshots, conflicts, heap_part, overlay::Source, search};
 use crate::{
     catalog::table::Table,
-    engine::{session, version::Version},
+    engine::{session, transaction::OwnState, version::Version},
     error::Result,
     pg::{
         catalog,
-        handles::{RegisteredSnapshot, Snapshot},
+        handles::{OpenRel, RegisteredSnapshot, Snapshot, Visibility},
+        process, xact,
     },
     txn::joint,
 };
 
+/// A state of the lake.
+type State = (Version, Option<OwnState>);
+
+/// A check that has found no conflict.
+struct Passed {
+    delta: pg_sys::Oid,
+    state: State,
+    /// The transactions whose changes it has seen, or `None` if it has seen all, and no more can follow.
+    visibility: Option<Visibility>,
+    subxact: u32,
+}
+
 thread_local! {
     /// For each delta, the state in which its changes were last looked up, and the numbers of those that were found.
-    static VERIFIED: RefCell<HashMap<pg_sys::Oid, (Version, RoaringTreemap)>> = RefCell::default();
+    static VERIFIED: RefCell<HashMap<pg_sys::Oid, (State, RoaringTreemap)>> = RefCell::default();
+    /// The last such check of each delta in this transaction.
+    static PASSED: RefCell<Vec<Passed>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Forgets the checks of an aborted subtransaction and its children, which may have had locks or removed tombstones. Zero
+/// stands for the whole transaction. Cannot fail.
+pub fn forget_from(subxact: u32) {
+    PASSED.with_borrow_mut(|all| all.retain(|passed| passed.subxact < subxact));
 }
 
 /// Returns the numbers of the changes that would fail a read of a state of the table.
@@ -45,8 +69,8 @@ pub struct ReadCheck {
     /// The statement may change or lock the rows that it finds.
     writes: bool,
     may_have_changes: bool,
-    /// The scan reads the transaction's own writes to the lake, which have no snapshot id yet.
-    reads_uncommitted: bool,
+    /// Set if the scan reads the transaction's own writes to the lake, which have no snapshot id yet.
+    own_state: Option<OwnState>,
 }
 
 impl ReadCheck {
@@ -61,15 +85,15 @@ impl ReadCheck {
         let may_have_changes = catalog::with_relation(delta, pg_sys::AccessShareLock, search::may_have_changes);
         // On the path `lake`, no change outlasts its transaction.
         let writes = writes && Table::of(foreign_table).is_none_or(|table| table.is_on_path_wal);
-        let reads_uncommitted =
-            version == Version::Head && scope == Scope::Write && session::with(|s| s.txn.changes_of(table)) > 0;
-        Self { table: table.clone(), foreign_table, delta, version, writes, may_have_changes, reads_uncommitted }
+        let own_state =
+            session::with(|s| s.txn.own_state(table)).filter(|_| version == Version::Head && scope == Scope::Write);
+        Self { table: table.clone(), foreign_table, delta, version, writes, may_have_changes, own_state }
     }
 
     /// The table, if the engine has to record which of its snapshots the query reads.
     pub fn tracked(&self) -> Option<TableRef> {
         let is_needed = self.writes || self.may_have_changes;
-        (is_needed && self.version == Version::Head && !self.reads_uncommitted).then(|| self.table.clone())
+        (is_needed && self.version == Version::Head && self.own_state.is_none()).then(|| self.table.clone())
     }
 
     /// Runs the check with the scan's MVCC snapshot.
@@ -83,10 +107,11 @@ impl ReadCheck {
         };
         Table::of(self.foreign_table).iter().try_for_each(Table::require_real_table)?;
         if self.may_have_changes
+            && !self.has_passed(read, snapshot)
             && !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?
-            && conflicts::are_possible(self.delta, snapshot)
         {
             self.refuse_conflicts(read, snapshot)?;
+            self.note_passed(read, snapshot)?;
         }
         match read {
             Version::At(id) if self.writes => base_snapshots::add(&self.table, self.delta, Some(id)),
@@ -108,15 +133,52 @@ impl ReadCheck {
         Ok(bases.iter().all(|base| ancestors.contains(base)))
     }
 
-    fn refuse_conflicts(&self, read: Version, snapshot: Snapshot<'_>) -> Result<()> {
-        let cached = VERIFIED.with_borrow_mut(|all| all.remove(&self.delta));
-        let cached = cached.filter(|(version, _)| *version == read && !self.reads_uncommitted);
-        let mut verified = cached.map(|(_, numbers)| numbers).unwrap_or_default();
+    fn has_passed(&self, read: Version, snapshot: Snapshot<'_>) -> bool {
+        let applies = |passed: &Passed| {
+            (passed.delta, passed.state) == (self.delta, (read, self.own_state))
+                && passed.visibility.is_none_or(|visibility| visibility == snapshot.visibility())
+        };
+        PASSED.with_borrow(|all| all.iter().any(applies))
+    }
+
+    fn note_passed(&self, read: Version, snapshot: Snapshot<'_>) -> Result<()> {
+        // On a busy server, each snapshot sees other transactions than the last one.
+        let is_final = self.own_state.is_some()
+            && !process::is_in_parallel_mode()
+            && self.excludes_writers()
+            && xact::with_newest_snapshot(|newest| self.count_conflicts(read, newest))? == 0;
+        let (state, visibility) = ((read, self.own_state), (!is_final).then(|| snapshot.visibility()));
+        PASSED.with_borrow_mut(|all| {
+            all.retain(|passed| passed.delta != self.delta);
+            all.push(Passed { delta: self.delta, state, visibility, subxact: xact::current_subxact() });
+        });
+        Ok(())
+    }
+
+    /// Whether the transaction has the lock of a drain, or one on the table that no UPDATE or DELETE can share.
+    fn excludes_writers(&self) -> bool {
+        let has_drained = session::with(|s| s.txn.drains().iter().any(|drain| drain.relation == self.delta.to_u32()));
+        let table = || heap_part::of_delta(self.delta).and_then(OpenRel::without_lock);
+        has_drained
+            || session::with(|s| s.txn.shared_tables().contains(&self.table))
+            || table().is_some_and(|table| table.get().is_locked(pg_sys::ShareLock))
+    }
+
+    fn count_conflicts(&self, read: Version, snapshot: Snapshot<'_>) -> Result<u64> {
+        if !conflicts::are_possible(self.delta, snapshot) {
+            return Ok(0);
+        }
+        let (state, cached) = ((read, self.own_state), VERIFIED.with_borrow_mut(|all| all.remove(&self.delta)));
+        let mut verified = cached.filter(|(known, _)| *known == state).map(|(_, numbers)| numbers).unwrap_or_default();
         let source = Source { version: read, overlay: None }.of(&self.table.to_string());
-        let scope = if self.reads_uncommitted { Scope::Write } else { Scope::Read(0) };
+        let scope = if self.own_state.is_some() { Scope::Write } else { Scope::Read(0) };
         let conflicts = conflicts::find(self.delta, snapshot, &source, scope, &mut verified)?;
-        VERIFIED.with_borrow_mut(|all| all.insert(self.delta, (read, verified)));
-        match conflicts.len() {
+        VERIFIED.with_borrow_mut(|all| all.insert(self.delta, (state, verified)));
+        Ok(conflicts.len())
+    }
+
+    fn refuse_conflicts(&self, read: Version, snapshot: Snapshot<'_>) -> Result<()> {
+        match self.count_conflicts(read, snapshot)? {
             0 => Ok(()),
             // With several servers, the only undrained changes are those of this transaction.
             _ if session::with(|s| s.txn.shared_tables().contains(&self.table)) => {

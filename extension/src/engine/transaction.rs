@@ -1,5 +1,7 @@
 //! What the current transaction has done to cold tables. Modules outside `engine` use its methods, not its fields.
 
+use std::cell::Cell;
+
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
@@ -15,6 +17,23 @@ pub struct KnownColumns {
     pub(super) may_be_outdated: bool,
 }
 
+/// A number that the process never uses twice.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Generation(u64);
+
+impl Default for Generation {
+    fn default() -> Self {
+        thread_local! {
+            static NEXT: Cell<u64> = const { Cell::new(0) };
+        }
+        Self(NEXT.replace(NEXT.get() + 1))
+    }
+}
+
+/// Identifies a state of an Iceberg table that has changes of this transaction, and therefore no committed snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct OwnState(Generation, u32);
+
 /// What the current transaction did in the engine.
 #[derive(Default)]
 pub struct Transaction {
@@ -22,6 +41,8 @@ pub struct Transaction {
     pub(super) used: bool,
     /// The number of requests that have changed the lake. The engine keeps the same count.
     pub(super) writes: u32,
+    /// This changes when writes are undone, after which others take their numbers.
+    pub(super) generation: Generation,
     /// The tables that the transaction has created in the lake.
     pub(super) created: Vec<TableRef>,
     /// The created tables that it has dropped again.
@@ -247,6 +268,11 @@ impl Transaction {
     /// Returns the number of the transaction's statements that may have changed a table.
     pub fn changes_of(&self, table: &TableRef) -> u32 {
         self.changes_before(table, u32::MAX)
+    }
+
+    /// Returns the state of a table in the engine's write transaction, if that may have changed it.
+    pub fn own_state(&self, table: &TableRef) -> Option<OwnState> {
+        Some(self.changes_of(table)).filter(|changes| *changes > 0).map(|changes| OwnState(self.generation, changes))
     }
 
     /// Returns how many changes to a table are visible to a snapshot with this command ID.

@@ -5,7 +5,10 @@
 
 use coldfront_core::frame::Undo;
 
-use super::{session::Session, transaction::Dirty};
+use super::{
+    session::Session,
+    transaction::{Dirty, Generation},
+};
 
 /// The state of the transaction at the start of a subtransaction.
 #[derive(Clone)]
@@ -50,6 +53,7 @@ impl Session {
             return;
         }
         txn.writes = request.writes;
+        txn.generation = Generation::default();
         txn.raw_writes = savepoint.raw_writes;
         txn.dirty = savepoint.dirty;
         txn.unseen.truncate(savepoint.unseen);

@@ -78,7 +78,7 @@ pub use lake::is_loading_dump;
 
 use crate::{
     catalog::{real_tables, table_changes},
-    delta::{base_snapshots, heap_part, stand_ins, successors},
+    delta::{base_snapshots, heap_part, read_check, stand_ins, successors},
 };
 
 /// Forgets the state of a transaction. Cannot fail.
@@ -87,6 +87,7 @@ pub fn end_transaction() {
     table_changes::forget_from(0);
     access::statement::forget_from(0);
     serializable::reset();
+    read_check::forget_from(0);
     if real_tables::may_be_open() {
         indexes::keys::lake_state::transaction_changed();
         indexes::read_ahead::end_transaction();
@@ -107,6 +108,7 @@ pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
     access::statement::forget_from(id);
     access::old_rows::abort_subtransaction(id);
+    read_check::forget_from(id);
     successors::forget();
     base_snapshots::forget_checks();
     access::overtaken::forget();

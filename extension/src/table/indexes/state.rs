@@ -9,7 +9,7 @@ use coldfront_core::{
 use crate::{
     catalog::{embedded, table_uuid},
     delta::{bulk::View, stale_snapshot},
-    engine::{indexes, session, table_source, version::Version},
+    engine::{indexes, session, table_source, transaction::OwnState, version::Version},
     error::Result,
     gucs,
     pg::{handles::Snapshot, xact},
@@ -23,6 +23,7 @@ pub struct State {
     pub version: Version,
     /// If the table is read in the engine's write transaction, the number of statements that have changed it.
     pub own_changes: Option<u32>,
+    pub own_state: Option<OwnState>,
     pub staged: Vec<u64>,
     /// The scans to which the version has yet to be announced.
     group: Option<usize>,
@@ -33,8 +34,14 @@ impl State {
     /// snapshot must be the active one.
     pub fn choose(lake: &Lake, snapshot: Snapshot<'_>, view: &View, group: Option<usize>) -> Result<Option<Self>> {
         let (table, is_isolated) = (&lake.cold.table, xact::uses_transaction_snapshot());
-        let mut state =
-            Self { source: None, version: Version::Head, own_changes: None, staged: view.inputs(), group: None };
+        let mut state = Self {
+            source: None,
+            version: Version::Head,
+            own_changes: None,
+            own_state: None,
+            staged: view.inputs(),
+            group: None,
+        };
         stale_snapshot::refuse_later_snapshot(lake.foreign_table, snapshot)?;
         indexes::connect()?;
         session::with(|s| s.txn.refuse_changed_columns(table))?;
@@ -43,7 +50,8 @@ impl State {
             let is_current = session::with(|s| s.txn.changes_before(table, snapshot.command())) == changes
                 && (!is_isolated || joint::version(table, snapshot)? == Version::Head);
             let source = table_source::source(table, is_isolated.then_some(snapshot))?;
-            return Ok(is_current.then_some(Self { source, own_changes: Some(changes), ..state }));
+            let own_state = session::with(|s| s.txn.own_state(table));
+            return Ok(is_current.then_some(Self { source, own_changes: Some(changes), own_state, ..state }));
         }
         state.source = table_source::source(table, Some(snapshot))?;
         if embedded::is_used() {

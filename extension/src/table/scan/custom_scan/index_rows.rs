@@ -101,6 +101,9 @@ pub struct IndexRows {
     operands: Operands,
     /// Whether the search has to read backward, if the index has the order of the scan.
     direction: Option<bool>,
+    /// The number of rows that are fetched at once if the state [cannot be resumed](Reader::can_resume). A sorted query
+    /// asks for no more either, and LIMIT 1 would otherwise read the whole table after each ALTER TABLE.
+    early_rows: usize,
     /// Set if rows may have to be sorted.
     sort: Option<Comparator>,
     filter: Option<EarlyFilter>,
@@ -111,6 +114,8 @@ pub struct IndexRows {
     /// The state of the current scan.
     ranges: VecDeque<Range>,
     pending: VecDeque<(Rc<Rows>, usize)>,
+    /// The reply of the last row, whose values a slot may refer to.
+    current: Option<Rc<Rows>>,
     returned: Vec<u64>,
     batch_rows: u32,
     partial: Option<PartialBatch>,
@@ -165,6 +170,7 @@ impl IndexRows {
                 search,
                 bitmap,
                 direction,
+                early_rows: if plan.first_batch > 0 { plan.first_batch as usize } else { usize::MAX },
                 sort: may_sort.then(|| plan.comparator(node)),
                 memory: parent.child(c"coldfront index rows"),
                 prefetch_memory: None,
@@ -172,6 +178,7 @@ impl IndexRows {
                 totals: Totals::default(),
                 ranges: VecDeque::new(),
                 pending: VecDeque::new(),
+                current: None,
                 returned: Vec::new(),
                 batch_rows: 0,
                 partial: None,
@@ -194,15 +201,15 @@ impl IndexRows {
         self.reset();
         // The rows of a reply are in no slot, which an expression would need.
         let cannot_sort = self.sort.as_ref().is_some_and(Comparator::has_expressions);
-        let needs_all = needs_all || !self.reader.can_resume();
         if cannot_sort || batches.is_some_and(|batches| self.is_query_cheaper(batches)) {
             return Ok(false);
         }
         self.totals.scans += 1;
-        // SAFETY: a slot has its own copy of a row, so nothing refers to the last reply.
+        // SAFETY: no row of the last scan is used any more.
         unsafe { self.memory.reset() };
         let has_started = self.memory.run(|| -> Result<bool> {
-            Ok(self.start_bitmap(needs_all)? || self.start_ranges(node, batches, needs_all)?)
+            Ok(self.start_bitmap(needs_all || !self.reader.can_resume())?
+                || self.start_ranges(node, batches, needs_all)?)
         })?;
         if !has_started {
             self.ranges.clear();
@@ -278,16 +285,17 @@ impl IndexRows {
         let is_known = known.map(|found| self.take(&self.prefetched.rows.clone(), [found])).is_some();
         match needs_all || self.direction.is_none() {
             true => self.fetch_all(self.direction.is_none()),
+            false if !self.reader.can_resume() => self.fetch_at_least(self.early_rows),
             false => Ok(is_known || self.ranges.is_empty() || self.fetch_next()?),
         }
     }
 
-    /// Fetches the remaining rows and may sort them, or returns false if there are too many.
-    fn fetch_all(&mut self, sorts: bool) -> Result<bool> {
+    /// Fetches this many rows or the remaining ones, or returns false if that is too many.
+    fn fetch_at_least(&mut self, rows: usize) -> Result<bool> {
         let mut replies = 0..REPLIES_MAX;
-        while !self.ranges.is_empty() {
+        while !self.ranges.is_empty() && self.pending.len() < rows {
             interrupts::serve();
-            self.batch_rows = ROWS_MAX;
+            self.batch_rows = rows.max(self.batch_rows as usize).min(ROWS_MAX as usize) as u32;
             if replies.next().is_none() || self.pending.len() >= self.planned.rows_max as usize {
                 return Ok(false);
             }
@@ -296,6 +304,14 @@ impl IndexRows {
                 self.files_to_scan.retain(|_| self.pending.is_empty());
                 return Ok(false);
             }
+        }
+        Ok(true)
+    }
+
+    /// Fetches the remaining rows and may sort them, or returns false if there are too many.
+    fn fetch_all(&mut self, sorts: bool) -> Result<bool> {
+        if !self.fetch_at_least(usize::MAX)? {
+            return Ok(false);
         }
         if let Some(sort) = self.sort.as_mut().filter(|_| sorts) {
             // SAFETY: the values are those of the attributes by which the comparator sorts.
@@ -416,10 +432,11 @@ impl IndexRows {
                     continue;
                 }
                 self.returned.push(rows.id(row));
-                // SAFETY: the memory of the rows is reset only when none is pending, and the slot copies the values.
+                // SAFETY: the memory of the rows is reset only when none is pending, and `current` keeps their reply.
                 unsafe {
                     if self.filter.as_ref().is_none_or(|filter| filter.passes(&rows, row)) {
-                        return Ok(Step::Row(self.memory.run(|| self.reader.store(&rows, row, slot))));
+                        let rows = self.current.insert(rows);
+                        return Ok(Step::Row(self.memory.run(|| self.reader.store(rows, row, slot))));
                     }
                 }
             }

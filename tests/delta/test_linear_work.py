@@ -1,0 +1,144 @@
+"""The work for each changed row does not grow with the earlier changes of its transaction, or with the number of equal rows."""
+
+import os
+
+import pytest
+from cold_indexes import Twins
+from conftest import SCRATCH
+from delta_work import delta_reads
+from orders import Shop
+from probe import Running, fails, waits_for
+
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+ROWS = 600
+SERIES = f"FROM generate_series(1, {ROWS}) AS i"
+# The tombstones that a statement may read for each row.
+READS_MAX = 20
+UNPAIRED = """SELECT count(*) FROM coldfront._successors('t', coldfront._delta((coldfront._entry_of('t')).foreign_table)) WHERE at IS NULL"""
+
+
+@pytest.fixture(scope="module")
+def shop():
+    with Shop(SCRATCH / f"linear-work-{os.getpid()}") as shop:
+        yield shop
+
+
+@pytest.fixture
+def db(shop):
+    with shop.connect() as db:
+        db.execute("CREATE SCHEMA s; SET search_path = s")
+        yield db
+        db.execute("DROP SCHEMA s CASCADE")
+
+
+def users(db, path: str = "wal") -> Twins:
+    t = Twins(db, "t").create("id int PRIMARY KEY, u int UNIQUE, email text, gone bool, n int", f"SELECT i, i, 'U' || i, false, 0 {SERIES}")
+    t.both("CREATE UNIQUE INDEX ON @ (email) WHERE NOT gone; CREATE UNIQUE INDEX ON @ (lower(email))")
+    t.both("CREATE TABLE @_child (parent int REFERENCES @)")
+    db.execute("SELECT coldfront.set_write_path('t', %s)", [path])
+    return t
+
+
+CHANGES = {
+    "unique": ["UPDATE @ SET u = -u", "UPDATE @ SET u = -u"],
+    "computed": ["UPDATE @ SET email = email || 'x'", "UPDATE @ SET email = rtrim(email, 'x')"],
+    "again": ["DELETE FROM @", f"INSERT INTO @ (id, u, email, gone) SELECT i, i, 'U' || i, false {SERIES}"],
+    "upsert": [f"INSERT INTO @ (id) SELECT i {SERIES} ON CONFLICT (id) DO UPDATE SET n = 1"],
+    "foreign key": ["UPDATE @ SET n = 1 WHERE id % 2 = 0", f"INSERT INTO @_child SELECT i {SERIES}"],
+    "loop": [f"DO $$BEGIN FOR i IN 1..{ROWS} LOOP UPDATE @ SET n = 1 WHERE id = i; END LOOP; END$$"],
+}
+
+
+@pytest.mark.slow(keep=["wal-unique", "wal-again", "lake-computed"])
+@pytest.mark.parametrize(("path", "name"), [("wal", name) for name in CHANGES] + [("lake", "unique"), ("lake", "computed")])
+def test_key_checks_after_a_change_of_the_lake(shop, db, path, name):
+    t = users(db, path)
+    with shop.counting() as work, delta_reads(db) as reads:
+        t.both("ALTER TABLE @ ADD x int" if path == "wal" else "UPDATE @ SET n = 1")
+        for statement in CHANGES[name]:
+            t.both(statement)
+    assert work.queries < 30 and reads.tuples < 2 * READS_MAX * ROWS
+    t.compare("SELECT * FROM @ ORDER BY id")
+
+
+def test_other_commits_do_not_repeat_the_check_of_a_locked_table(shop, db):
+    t = users(db)
+    with shop.connect() as other, db.transaction():
+        t.both("ALTER TABLE @ ADD x int; DELETE FROM @ WHERE id > 100")
+        with shop.counting() as work, delta_reads(db) as reads:
+            for key in range(1, 41):
+                other.execute("SELECT pg_current_xact_id()")
+                t.both(f"UPDATE @ SET n = 1 WHERE id = {key}")
+        assert work.queries <= 1 and reads.tuples < 3 * ROWS
+
+
+def test_lookups_follow_the_writes_and_rollbacks_of_their_transaction(db):
+    """Both savepoints reach the same number of writes, and the ascending keys are read ahead."""
+    t = users(db)
+    lookups = "SELECT i, (SELECT n FROM @ WHERE id = i) FROM generate_series(1, 60) AS i"
+    with db.transaction():
+        t.both("ALTER TABLE @ ADD x int")
+        for n in 1, 2:
+            with db.transaction(force_rollback=True):
+                t.write(f"UPDATE @ SET n = {n} WHERE id % 3 = {n}")
+                t.compare(lookups)
+        t.compare(lookups)
+
+
+@pytest.mark.parametrize("query", ["ORDER BY id DESC LIMIT 1", "ORDER BY id LIMIT 3", "ORDER BY u LIMIT 3 OFFSET 40"])
+def test_the_first_rows_of_an_altered_table_come_from_the_index(db, query):
+    t = users(db)
+    with db.transaction():
+        t.both("ALTER TABLE @ ADD x int; DELETE FROM @ WHERE id < 70; SET LOCAL coldfront.force_plan = index")
+        counts = t.compare_indexed(f"SELECT * FROM @ {query}")
+        t.compare(f"SELECT * FROM @ WHERE id % 7 = 0 {query}")
+    assert counts["Rows From Copies"] + counts["Rows From Pages"] < ROWS * 0.9
+
+
+def test_unchanged_computed_keys_need_no_request(shop, db):
+    t = users(db)
+    t.both("CREATE INDEX ON @ (n)")
+    with shop.counting() as work:
+        for n in 1, 2:
+            t.both(f"UPDATE @ SET n = {n} WHERE id <= 90")
+    assert work.requests < 20
+    t.write("UPDATE @ SET gone = true WHERE id = 1")
+    t.both("DROP INDEX @_lower_idx; UPDATE @ SET email = 'U200' WHERE id = 1")
+    for _ in "undrained", "cold":
+        fails(db, "UPDATE t SET gone = false WHERE id = 1", "23505")
+        fails(db, "UPDATE t SET email = 'U300' WHERE id = 2", "23505")
+        db.execute("SELECT coldfront.drain('t')")
+
+
+@pytest.mark.slow(keep=3)
+@pytest.mark.parametrize("key", ["", "UNIQUE"])
+@pytest.mark.parametrize("between", ["SELECT", "VACUUM FULL @", f"INSERT INTO @ SELECT NULL, 2 {SERIES}"])
+def test_equal_rows_are_changed_again(db, key, between):
+    t = Twins(db, "t").create(f"k int {key}, v int", f"SELECT NULL, 1 {SERIES}")
+    t.both("UPDATE @ SET v = 2")
+    t.both(between)
+    for statement in "UPDATE @ SET v = 3", "UPDATE @ SET v = v", "UPDATE @ SET v = 4", "DELETE FROM @":
+        with delta_reads(db) as reads:
+            t.both(statement)
+        assert reads.tuples < READS_MAX * ROWS
+        assert db.execute(UNPAIRED).fetchone() == (0,)
+    t.write("INSERT INTO @ VALUES (1, 1)")
+    t.compare("TABLE @")
+
+
+def test_tombstones_follow_equal_rows_through_savepoints_and_other_writers(shop, db):
+    t = Twins(db, "t").create("v int", f"SELECT 1 {SERIES}")
+    db.execute("UPDATE t SET v = 2")
+    with shop.connect(options="-c search_path=s") as other:
+        with db.transaction():
+            with db.transaction(force_rollback=True):
+                db.execute("UPDATE t SET v = 3")
+            db.execute("UPDATE t SET v = v")
+            db.execute("UPDATE t SET v = 4")
+            waiting = Running(other, "UPDATE t SET v = v + 1")
+            with shop.connect() as watcher:
+                waits_for(watcher, waiting.pid, "transactionid")
+        waiting.works()
+    assert db.execute(UNPAIRED).fetchone() == (0,)
+    t.write("DELETE FROM @ WHERE false")
+    assert db.execute("SELECT v, count(*) FROM t GROUP BY v").fetchall() == [(5, ROWS)]
