@@ -80,7 +80,7 @@ pub use overlay::{Content, Overlay, Source};
 pub use read::Rows;
 pub use read_check::ReadCheck;
 pub use report::{collect_metrics, send_metrics};
-pub use tombstones::Tombstones;
+pub use tombstones::{Tombstones, tombstone_number};
 
 /// Publishes the writes and drains of a committed transaction in shared memory. Cannot fail. `unpublished`
 /// says why the catalog does not have the commit yet.

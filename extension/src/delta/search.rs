@@ -32,9 +32,9 @@ pub fn may_have_changes(delta: Rel<'_>) -> bool {
         .is_none_or(|index| OpenRel::open(index, pg_sys::AccessShareLock).get().blocks() > 1)
 }
 
-/// Returns the rows of data files that a delta replaces or has a stub for, including the changes of the running command.
-pub fn claimed_rows(delta: pg_sys::Oid) -> Result<RowSet> {
-    rows_in(delta, Snapshot::including_own_changes(), |slot| slot.value(FILE).is_some())
+/// Returns the rows of data files that a delta replaces or has a stub for.
+pub fn claimed_rows(delta: pg_sys::Oid, snapshot: Snapshot<'_>) -> Result<RowSet> {
+    rows_in(delta, snapshot, |slot| slot.value(FILE).is_some())
 }
 
 /// Returns the rows of data files that a snapshot sees as replaced.

@@ -110,6 +110,7 @@ pub fn abort_subtransaction(id: u32) {
     access::old_rows::abort_subtransaction(id);
     read_check::forget_from(id);
     successors::forget();
+    indexes::reader::deleted_edges::abort_subtransaction();
     base_snapshots::forget_checks();
     access::overtaken::forget();
     system_columns::xmin::forget();

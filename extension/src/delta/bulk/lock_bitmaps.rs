@@ -1,6 +1,7 @@
 //! Finds the bit in `coldfront.bulk_lock` that locks a row. [`super::row_locks`] describes the protocol.
 
 use std::{
+    cell::Cell,
     hash::{DefaultHasher, Hash, Hasher},
     sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
@@ -11,6 +12,7 @@ use crate::pg::{
     handles::{OpenRel, Snapshot, Tuple},
     own_relations,
     scans::{Key, KeyScan},
+    xact,
 };
 
 /// A bitmap of this size is never TOASTed, so it occupies the last bytes of its tuple.
@@ -18,6 +20,8 @@ const BITMAP_BYTES: usize = 1024;
 pub(super) const BITMAP_ROWS: u64 = BITMAP_BYTES as u64 * 8;
 const COUNTERS: usize = 251;
 const BITMAP_ATTRIBUTE: i16 = 2;
+/// After a search has found a bulk write, this many rows are looked up in the bitmaps before the next one.
+const ASSUMED_WRITER_ROWS: u32 = 16;
 
 /// Another transaction whose bulk write has locked a row.
 #[derive(Clone, Copy)]
@@ -33,8 +37,21 @@ impl Holder {
     }
 }
 
-/// The number of row locks that have been requested. Deltas may share a counter.
-struct Requests([AtomicU64; COUNTERS]);
+/// The counters of a delta, which it may share with others.
+struct Counters {
+    /// The number of row locks that have been requested.
+    requests: AtomicU64,
+    /// The number of bulk writes that have locked [`ANY_FILE`]. They count themselves before they lock any row.
+    writers: AtomicU64,
+}
+
+impl Counters {
+    const fn new() -> Self {
+        Self { requests: AtomicU64::new(0), writers: AtomicU64::new(0) }
+    }
+}
+
+struct Requests([Counters; COUNTERS]);
 
 // SAFETY: the struct is plain data without pointers into process-local memory.
 unsafe impl PGRXSharedMemory for Requests {}
@@ -45,11 +62,20 @@ static REQUESTS: PgAtomic<Requests> = unsafe { PgAtomic::new(c"coldfront row loc
 /// Requests the shared memory. Runs once, when the library is loaded.
 #[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
 pub fn init() {
-    pgrx::pg_shmem_init!(REQUESTS = Requests([const { AtomicU64::new(0) }; COUNTERS]));
+    pgrx::pg_shmem_init!(REQUESTS = Requests([const { Counters::new() }; COUNTERS]));
+}
+
+fn counters(delta: pg_sys::Oid) -> &'static Counters {
+    &REQUESTS.get().0[delta.to_u32() as usize % COUNTERS]
 }
 
 pub(super) fn requests(delta: pg_sys::Oid) -> &'static AtomicU64 {
-    &REQUESTS.get().0[delta.to_u32() as usize % COUNTERS]
+    &counters(delta).requests
+}
+
+/// Must be called after a bulk write has locked [`ANY_FILE`], and before it locks a row.
+pub(super) fn count_writer(delta: pg_sys::Oid) {
+    counters(delta).writers.fetch_add(1, SeqCst);
 }
 
 /// Returns the key of the bitmap that covers a position, or of the lock on a whole file.
@@ -65,6 +91,24 @@ pub(super) const ANY_FILE: &str = "";
 /// Whether the bulk write of another transaction may have locked rows of a table.
 pub fn has_writer(delta: pg_sys::Oid) -> bool {
     find_holder(delta, ANY_FILE, None).is_some()
+}
+
+/// Like [`has_writer`], but repeats that search only if a bulk write has begun since, or if the last one may have ended.
+fn may_have_writer(delta: pg_sys::Oid) -> bool {
+    type State = (pg_sys::Oid, u64, u64);
+    thread_local! {
+        /// The state before the last search, and for how many more rows its writer is assumed, if it has found one.
+        static SEARCHED: Cell<Option<(State, Option<u32>)>> = const { Cell::new(None) };
+    }
+    // The search misses the transaction's own writes, whose locks count for this process too after PREPARE TRANSACTION.
+    let state = (delta, counters(delta).writers.load(SeqCst), xact::id_if_any());
+    let assumed = match SEARCHED.get().filter(|searched| searched.0 == state) {
+        Some((_, None)) => return false,
+        Some((_, Some(assumed @ 1..))) => Some(assumed - 1),
+        _ => has_writer(delta).then_some(ASSUMED_WRITER_ROWS),
+    };
+    SEARCHED.set(Some((state, assumed)));
+    assumed.is_some()
 }
 
 /// Returns the table, which is missing until the extension has been updated from release 0.2.0.
@@ -99,7 +143,7 @@ fn locks_row(tuple: Tuple<'_>, position: i64) -> bool {
 pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<Holder> {
     // Either a bulk write notices this increment, or it has set its bit before the search below.
     requests(delta).fetch_add(1, SeqCst);
-    find_holder(delta, file, Some(position))
+    may_have_writer(delta).then(|| find_holder(delta, file, Some(position))).flatten()
 }
 
 /// Without a position, this finds only a lock on the whole file.

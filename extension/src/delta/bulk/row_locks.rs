@@ -18,12 +18,21 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst};
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys;
 
-use super::lock_bitmaps::{ANY_FILE, BITMAP_ROWS, bit, empty_bitmap, key, lock_table, requests};
+use super::lock_bitmaps::{ANY_FILE, BITMAP_ROWS, bit, count_writer, empty_bitmap, key, lock_table, requests};
 use crate::{
-    delta::{file_lock::FileLock, search},
+    delta::{
+        file_lock::FileLock,
+        search,
+        tombstones::{Lookups, Wanted},
+    },
     engine::{row_set::RowSet, rowid},
     error::Result,
-    pg::{catalog, handles::Field, index, locks, memory::in_temporary_context},
+    pg::{
+        catalog,
+        handles::{Field, Snapshot},
+        index, locks,
+        memory::in_temporary_context,
+    },
 };
 
 /// The locks of one statement.
@@ -33,8 +42,9 @@ pub struct RowLocks {
     table: String,
     keeps_keys: bool,
     bitmaps: BTreeMap<u64, pg_sys::ItemPointerData>,
-    /// The request counter and the rows to which the delta referred, as of a moment without other writers.
-    alone: Option<(u64, RowSet)>,
+    /// The request counter at a moment without other writers, and the rows to which the delta refers. Those stay the same
+    /// for as long as the counter does.
+    alone: Option<(u64, Lookups)>,
     /// The number of rows for which `alone` was unknown or outdated.
     misses: u64,
 }
@@ -47,12 +57,16 @@ impl RowLocks {
         let table = table.to_string();
         let locks = Self { relation, delta, table, keeps_keys, bitmaps: BTreeMap::new(), alone: None, misses: 0 };
         locks.insert(key(delta, ANY_FILE, None), &[]);
+        count_writer(delta);
         Some(locks)
     }
 
     /// Locks a row, waiting for other writers. Returns false if a delta row refers to it.
     pub fn lock(&mut self, id: u64) -> Result<bool> {
-        if self.is_alone() && self.alone.as_ref().is_some_and(|(_, replaced)| !replaced.contains(id)) {
+        if self.is_alone()
+            && let Some((_, claimed)) = &mut self.alone
+            && !claimed.contains(id, Snapshot::including_own_changes())?
+        {
             self.set(id, true);
             if self.is_alone() {
                 return Ok(true);
@@ -70,10 +84,10 @@ impl RowLocks {
             is_locked
         });
         self.misses += 1;
-        // Each check may scan the delta, so the checks become rarer.
+        // Each check discards what is known about the delta, so the checks become rarer.
         if self.misses.is_power_of_two() {
-            let observe = || Ok((requests(self.delta).load(SeqCst), search::claimed_rows(self.delta)?));
-            self.alone = locks::if_only_writer(&self.table, observe).transpose()?;
+            let observe = || (requests(self.delta).load(SeqCst), Lookups::new(self.delta, Wanted::Stubs));
+            self.alone = locks::if_only_writer(&self.table, observe);
         }
         Ok(is_locked)
     }
@@ -82,7 +96,7 @@ impl RowLocks {
     /// table has other writers.
     pub fn lock_files(&self, mut rows: RowSet) -> Result<RowSet> {
         let lock = || {
-            rows.remove_all(&search::claimed_rows(self.delta)?);
+            rows.remove_all(&search::claimed_rows(self.delta, Snapshot::including_own_changes())?);
             for file in rows.files() {
                 self.insert(rowid::resolve(file, |file, _| key(self.delta, file, None)), &[]);
             }

@@ -1,5 +1,7 @@
 //! Fetches cold rows through an index, and removes those that a snapshot does not see.
 
+pub mod deleted_edges;
+
 use std::{cell::RefCell, rc::Rc};
 
 use arrow_array::ArrayRef;
@@ -19,11 +21,14 @@ use super::{
 use crate::{
     convert::{read, seek_rows},
     delta::{ReadCheck, Tombstones, base_snapshots},
-    engine::{indexes, row_set::RowSet, rowid, version::Version},
+    engine::{indexes, row_set::RowSet, rowid, transaction::OwnState, version::Version},
     error::{Error, OrRaise, Result},
     gucs,
     pg::handles::{Slot, Snapshot},
-    scan::snapshot,
+    scan::{
+        snapshot,
+        stream::{ScanStats, Work},
+    },
     table::{
         access::old_rows,
         lake::Lake,
@@ -31,14 +36,17 @@ use crate::{
     },
     watermark,
 };
+use deleted_edges::Walk;
 
-const SUBJECTS_MAX: usize = 32;
+const SUBJECTS_MAX: usize = 256;
 
 /// A [`Subject`] in JSON, and what it depends on.
 struct KnownSubject {
     index: Rc<ColdIndex>,
     attributes: Vec<i16>,
     source: Option<Source>,
+    own_state: Option<OwnState>,
+    staged: Vec<u64>,
     size_mb: Option<u64>,
     json: Rc<[u8]>,
 }
@@ -100,10 +108,13 @@ pub struct Reader {
     is_for_write: bool,
     with_deleted: bool,
     is_complete: bool,
+    needs_only_values: bool,
+    work: Option<Work>,
     /// The rows that bulk writes have removed.
     replaced: Rc<RowSet>,
     /// The delta is checked and opened with the first row.
     tombstones: Option<Tombstones>,
+    walk: Option<Walk>,
     values: Vec<Datum>,
     nulls: Vec<bool>,
     is_pinned: bool,
@@ -118,17 +129,22 @@ fn subject(lake: &Lake, (indexes, index): (&Indexes, &Rc<ColdIndex>), state: &St
         let subject = Subject { target: state.target(lake, &index.definition), columns };
         Rc::from(serde_json::to_vec(&subject).expect("a subject has no map"))
     };
-    if state.own_changes.is_some() || !state.staged.is_empty() {
+    if state.own_changes.is_some() != state.own_state.is_some() {
         return serialize();
     }
     let size_mb = gucs::indexes::size_mb();
     let is_alike = |known: &KnownSubject| Rc::ptr_eq(&known.index, index) && known.attributes == attributes;
-    let is_same = |known: &&KnownSubject| is_alike(known) && known.source == state.source && known.size_mb == size_mb;
+    let is_same = |known: &&KnownSubject| {
+        is_alike(known)
+            && (&known.source, known.own_state, &known.staged) == (&state.source, state.own_state, &state.staged)
+            && known.size_mb == size_mb
+    };
     SUBJECTS.with_borrow(|all| all.iter().find(is_same).map(|known| known.json.clone())).unwrap_or_else(|| {
         let (json, index, source) = (serialize(), index.clone(), state.source.clone());
+        let (attributes, own_state, staged) = (attributes.to_vec(), state.own_state, state.staged.clone());
         SUBJECTS.with_borrow_mut(|all| {
             all.retain(|known| !is_alike(known));
-            all.insert(0, KnownSubject { index, attributes: attributes.to_vec(), source, size_mb, json: json.clone() });
+            all.insert(0, KnownSubject { index, attributes, source, own_state, staged, size_mb, json: json.clone() });
             all.truncate(SUBJECTS_MAX);
         });
         json
@@ -168,8 +184,11 @@ impl Reader {
             is_for_write: nested.is_for_write,
             with_deleted: nested.with_deleted,
             is_complete: (1..=count).all(request.needs),
+            needs_only_values: nested.needs_only_values,
+            work: nested.work.clone(),
             replaced: nested.view.replaced(),
             tombstones: None,
+            walk: None,
             values: vec![Datum::null(); count as usize],
             nulls: vec![true; count as usize],
             is_pinned: false,
@@ -207,11 +226,22 @@ impl Reader {
     /// Returns the rows of the request's first ranges, or `None` if they have to be scanned.
     pub fn seek(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
         self.files_to_scan.clear();
-        let Some(answer) = self.ask(&self.index.clone(), &self.subject.clone(), request, true)? else {
-            return Ok(None);
+        let (subject, index, delta) = (self.subject.clone(), self.index.clone(), self.lake.delta);
+        let scope = deleted_edges::Scope { index, delta, own_state: self.state.own_state, snapshot: self.snapshot };
+        let may_skip = !self.with_deleted && self.state.staged.is_empty();
+        let mut walk = Walk::of(request, &scope.index, self.walk.take()).filter(|_| may_skip);
+        let mut ask = |request: &mut Seek| self.ask(&scope.index, &subject, request, true);
+        let answer = match &mut walk {
+            Some(walk) => walk.ask(&scope, request, ask),
+            None => ask(request),
         };
+        let Some(answer) = answer? else { return Ok(None) };
         if answer.reply.uncovered_files == 0 {
-            return self.with_snapshot(|reader| reader.visible_rows(answer)).map(Some);
+            let (rows, found) = self.with_snapshot(|reader| reader.visible_rows(&answer))?;
+            let hidden = &rows.ids[..found[0].rows.first().copied().unwrap_or(rows.ids.len())];
+            let deleted = || &hidden[..hidden.iter().take_while(|id| self.has_tombstone(**id)).count()];
+            self.walk = walk.and_then(|walk| walk.advance(&scope, &answer.reply, deleted()));
+            return Ok(Some((rows, found)));
         }
         if self.shares_files_with_scans() {
             self.files_to_scan = answer.reply.files;
@@ -284,6 +314,13 @@ impl Reader {
         let frame = indexes::seek(request, subject, self.state.own_changes.is_some())
             .map_err(|error| snapshot::expired(&self.lake.cold.table, self.state.version, &error).unwrap_or(error))?;
         let (reply, values): (Reply, _) = seek::decode(&frame.payload).map_err(|_| malformed())?;
+        if let Some(work) = &self.work {
+            work.add(ScanStats {
+                rows: reply.rows.len() as u64,
+                bytes: frame.payload.len() as u64,
+                ..ScanStats::default()
+            });
+        }
         self.counts.seeks += 1;
         self.counts.rows_from_pages += u64::from(reply.rows_from_pages);
         self.counts.rows_from_copies += (reply.rows.len() as u64).saturating_sub(reply.rows_from_pages.into());
@@ -293,17 +330,17 @@ impl Reader {
         Ok(Answer { reply, values_at: frame.payload.len() - values.len(), payload: frame.payload })
     }
 
-    fn visible_rows(&mut self, Answer { reply, payload, values_at }: Answer) -> Result<(Rows, Vec<Found>)> {
+    fn visible_rows(&mut self, Answer { reply, payload, values_at }: &Answer) -> Result<(Rows, Vec<Found>)> {
         if self.tombstones.is_none() && !reply.rows.is_empty() {
             self.tombstones = Some(self.open_delta(Version::of_snapshot(reply.snapshot))?);
         }
-        let rows = self.convert(&reply, &payload[values_at..])?;
+        let rows = self.convert(reply, &payload[*values_at..])?;
         let mut numbers = 0..rows.ids.len();
-        let visible = |part: seek::Part| Found {
+        let visible = |part: &seek::Part| Found {
             rows: numbers.by_ref().take(part.rows as usize).filter(|row| self.is_visible(&rows, *row)).collect(),
-            resume: part.resume,
+            resume: part.resume.clone(),
         };
-        let found: Vec<_> = reply.ranges.into_iter().map(visible).collect();
+        let found: Vec<_> = reply.ranges.iter().map(visible).collect();
         if found.is_empty() { Err(malformed()) } else { Ok((rows, found)) }
     }
 
@@ -352,13 +389,18 @@ impl Reader {
         self.lake.upper_bound.is_none_or(|it| rows.value(row, it.key).is_some_and(|key| unsafe { it.exceeds(key) }))
             && !self.lake.is_hidden
             && !self.replaced.contains(id)
-            && (self.with_deleted || !self.tombstones.as_ref().is_some_and(|tombstones| tombstones.has(id)))
+            && (self.with_deleted || !self.has_tombstone(id))
+    }
+
+    fn has_tombstone(&self, id: u64) -> bool {
+        self.tombstones.as_ref().is_some_and(|tombstones| tombstones.has(id))
     }
 
     /// Stores a row in a slot, and returns its ID.
     ///
     /// # Safety
-    /// The slot has the table's row type, and the memory context in which the rows were received has not been reset.
+    /// The slot has the table's row type, and the memory context in which the rows were received has not been reset. If the
+    /// request needs only values, the rows and that context last as long as the slot holds one of them.
     pub unsafe fn store(&mut self, rows: &Rows, row: usize, slot: Slot<'_>) -> u64 {
         let parse = |(number, array): &(i16, ArrayRef)| {
             let it = self.indexes.column(*number).expect("the attribute was requested");
@@ -372,6 +414,12 @@ impl Reader {
         for (attribute, value) in early.chain(parsed.iter().map(|(attribute, column)| (attribute, column.get(0)))) {
             let at = *attribute as usize - 1;
             (self.values[at], self.nulls[at]) = (value.unwrap_or(Datum::null()), value.is_none());
+        }
+        if self.needs_only_values && parsed.is_empty() {
+            // SAFETY: the values belong to the rows and their memory context.
+            unsafe { slot.store_values(&self.values, &self.nulls) };
+            slot.set_table(self.lake.table);
+            return rows.ids[row];
         }
         // SAFETY: both arrays have an entry for each attribute.
         unsafe {
