@@ -66,7 +66,7 @@ SELECT count(*) FROM t WHERE date_trunc('month', at) < 'infinity' AND d > '-infi
 PREPARE p(date) AS SELECT DISTINCT extract(year FROM coalesce(d, $1)), least(d, $1) + interval '1 day' FROM t ORDER BY 2; EXECUTE p('-infinity'); EXECUTE p('2025-02-01')
 SELECT count(*) FROM t JOIN jsonb_to_recordset('[{"until": "infinity"}]') AS p(until date) ON d < until -- fallback
 SELECT DISTINCT to_char(d, 'IYYY') FROM far WHERE id = 1 -- pushed
-SELECT DISTINCT d > now() FROM far ORDER BY 1 -- fallback
+SELECT DISTINCT d > now() FROM far ORDER BY 1 -- pushed
 SELECT count(*) FROM t JOIN periods ON d < until -- fallback
 
 -- case: joins above a limit
@@ -128,8 +128,8 @@ SELECT max(a * 100000000) FILTER (WHERE a < 20) OVER (ORDER BY id GROUPS 2 PRECE
 SELECT max(n::numeric(30,20)) / 7 FROM t -- pushed
 SELECT sum(a * 100000000) FROM t -- 22003
 SELECT max((a - 2147483600) + 2147483600 + 100) FROM t
-SELECT round(avg(id * 1000000000000000000)) FROM t -- fallback
-SELECT id, round(avg(id * 50000000000000)) FROM big GROUP BY id ORDER BY id -- fallback
+SELECT round(avg(id * 10000000000000000000)) FROM t -- fallback
+SELECT id, round(avg(id * 500000000000000.0)) FROM big GROUP BY id ORDER BY id -- fallback
 
 -- case: fallback in each position
 SELECT g, avg(n), stddev(id), coalesce(sum(n) FILTER (WHERE id = 1), 0), sum(a * 100000000) FILTER (WHERE a < 20) FROM t GROUP BY g ORDER BY g DESC LIMIT 1 OFFSET 1 -- fallback

@@ -4,7 +4,7 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{
-    expression::{Decimals, Expr, Origin, Shippable, TOO_LONG, not_shippable},
+    expression::{Decimals, Expr, Origin, Shippable, not_shippable},
     function_table::{self, Entries},
     functions, linguistic, number,
     statement::Statement,
@@ -149,12 +149,11 @@ impl<'a> Statement<'a> {
     fn call_over(&mut self, node: Tree<'a, pg_sys::WindowFunc>, over: Template, at: usize) -> Shippable<Call> {
         let shape = self.shape(node.winfnoid())?;
         let mut argument = node.args().first().map(|argument| self.expression(argument, at)).transpose()?;
-        if !argument.as_ref().is_none_or(Expr::is_close) {
-            return not_shippable(TOO_LONG);
-        }
         if may_overflow(&shape, argument.as_ref()) {
             // If one thread overflows while it prepares a window, the engine's other threads wait for it forever.
-            argument = argument.map(number::summable).transpose()?;
+            argument = argument
+                .map(|input| if input.is_packed() { Ok(input) } else { number::summable(input) })
+                .transpose()?;
             self.admit_failure(at)?;
         }
         let filter = self.filter(node.aggfilter(), at)?;
@@ -189,9 +188,6 @@ impl<'a> Statement<'a> {
         }
         if is_distinct && matches!(shape, Shape::Deviation(_)) {
             return not_shippable(format!("DISTINCT in the aggregate {}", name()));
-        }
-        if !argument.as_ref().is_none_or(Expr::is_close) {
-            return not_shippable(TOO_LONG);
         }
         if may_overflow(&shape, argument.as_ref()) {
             self.admit_failure(at)?;
@@ -259,13 +255,20 @@ impl<'a> Statement<'a> {
     }
 }
 
-/// Returns the sum and the count from which an average is computed.
+/// Whether an expression is a call of `avg` on integers or numerics, with or without a window.
+pub fn is_average(call: Tree) -> bool {
+    let window = || call.downcast::<pg_sys::WindowFunc>().map(|call| call.winfnoid());
+    let function = call.downcast::<pg_sys::Aggref>().map(|call| call.aggfnoid()).or_else(window);
+    function.is_some_and(|function| matches!(shape(function.to_u32()), Some(Shape::Average)))
+}
+
 /// Whether an aggregate computes a sum that may need more digits than the engine's decimals have.
 fn may_overflow(shape: &Shape, argument: Option<&Expr>) -> bool {
     let is_long = |ty| matches!(ty, ColumnType::Numeric { precision, .. } if precision > number::SUMMABLE);
     matches!(shape, Shape::SumToNumeric | Shape::Average) && argument.is_some_and(|input| is_long(input.ty))
 }
 
+/// Returns the sum and the count from which an average is computed.
 fn sum_and_count(call: &Call) -> Shippable<(Expr, Expr)> {
     match (&call.shape, &call.argument) {
         (Shape::Average, Some(input)) if functions::is_uniform(input) => {
@@ -278,7 +281,7 @@ fn sum_and_count(call: &Call) -> Shippable<(Expr, Expr)> {
 /// Returns the engine expression for an aggregate call.
 fn compute(call: &Call) -> Shippable<Expr> {
     let star = Template::text("*");
-    let argument = call.argument.as_ref().map_or(&star, |argument| &argument.sql);
+    let argument = call.argument.as_ref().map_or(&star, Expr::unrounded);
     if let (Shape::Extreme(function), Some(input), Some(collator)) = (&call.shape, &call.argument, &call.collator) {
         let arguments = Template::format("{}, {}", &[argument, collator]);
         return Ok(Expr::computed(call.render(&format!("coldfront_{function}"), &arguments), input.ty));
@@ -299,6 +302,10 @@ fn compute(call: &Call) -> Shippable<Expr> {
         (Shape::Extreme(function), Some(input @ Expr { decimals: Decimals::ByRow(scale), .. })) => {
             let scale = call.render(&format!("arg_{function}"), &Template::format("{}, {}", &[scale, argument]));
             Ok(Expr { decimals: Decimals::ByRow(scale), ..Expr::computed(call.render(function, argument), input.ty) })
+        }
+        (Shape::Extreme(function), Some(input)) if input.is_packed() => {
+            let arguments = Template::format("{}, {}", &[argument, &number::order_key(input)?]);
+            Ok(Expr::packed(call.render(&format!("arg_{function}"), &arguments), number::stays_close(input)))
         }
         (Shape::Extreme(_), _) => not_shippable("min or max of numeric values whose scale varies by row"),
         (Shape::Average, Some(input)) => mean(call, input),
@@ -321,15 +328,18 @@ fn checked(integer: &Expr) -> Template {
 /// fractional digits are enough to distinguish the average from any other number of that scale.
 fn mean(call: &Call, input: &Expr) -> Shippable<Expr> {
     let sum = sum(call, input);
+    // Without rows the sum is NULL, so there is no division by zero.
+    let divided = |sum: &Template| {
+        Template::format("coldfront_quotient({}, {})", &[sum, &call.render("count", input.unrounded())])
+    };
+    if sum.is_packed() {
+        return Ok(Expr::packed(divided(sum.unrounded()), false));
+    }
     if !matches!(sum.ty, ColumnType::Numeric { scale: 0..=MEAN_SCALE_MAX, .. }) {
         return not_shippable("avg of numeric values with a scale above 6");
     }
     let is_uniform = functions::is_uniform(&sum);
-    let pattern = "coldfront_quotient(CAST({} AS VARCHAR), CAST(nullif({}, 0) AS VARCHAR))";
-    let mean = Expr::exact_text(
-        Template::format(pattern, &[&sum.with_storage_type().sql, &call.render("count", &input.sql)]),
-        true,
-    );
+    let mean = Expr::packed(divided(&sum.with_storage_type().sql), true);
     Ok(if is_uniform { mean } else { Expr { decimals: Decimals::Unknown, ..mean } })
 }
 
@@ -337,30 +347,26 @@ fn mean(call: &Call, input: &Expr) -> Shippable<Expr> {
 fn deviation(call: &Call, input: &Expr, function: &str) -> Shippable<Expr> {
     let squares = match input.ty {
         ColumnType::Int2 | ColumnType::Int4 => {
-            sum_as_text(call, &Template::format("({} * {})", &[&hugeint(input), &hugeint(input)]))
+            call.render("sum", &Template::format("({} * {})", &[&hugeint(input), &hugeint(input)]))
         }
         ColumnType::Int8 => bigint_sum_of_squares(call, input),
         ColumnType::Numeric { precision: 0..=VARIANCE_PRECISION_MAX, .. } if functions::is_uniform(input) => {
-            sum_as_text(call, &number::product(input.clone(), input.clone())?.sql)
+            call.render("sum", &number::product(input.clone(), input.clone())?.sql)
         }
         _ => return not_shippable(format!("{function} of numbers with more than {VARIANCE_PRECISION_MAX} digits")),
     };
     let sum = match input.ty {
-        ColumnType::Numeric { .. } => sum_as_text(call, &input.clone().with_storage_type().sql),
-        _ => sum_as_text(call, &hugeint(input)),
+        ColumnType::Numeric { .. } => call.render("sum", &input.clone().with_storage_type().sql),
+        _ => call.render("sum", &hugeint(input)),
     };
     // The sample statistics of a single row are NULL.
-    let null_at_count = if function.ends_with("_samp") { 1 } else { 0 };
-    let count = Template::format(
-        &format!("CAST(nullif({{}}, {null_at_count}) AS VARCHAR)"),
-        &[&call.render("count", &input.sql)],
-    );
-    let pattern = format!("coldfront_deviation('{function}', {{}}, {{}}, {{}})");
-    Ok(Expr::exact_text(Template::format(&pattern, &[&count, &sum, &squares]), false))
-}
-
-fn sum_as_text(call: &Call, input: &Template) -> Template {
-    Template::format("CAST({} AS VARCHAR)", &[&call.render("sum", input)])
+    let variance = match function.ends_with("_samp") {
+        true => "coldfront_var_samp(nullif({}, 1), {}, {})",
+        false => "coldfront_var_pop({}, {}, {})",
+    };
+    let variance = Template::format(variance, &[&call.render("count", &input.sql), &sum, &squares]);
+    let pattern = if function.starts_with("var") { "{}" } else { "coldfront_deviation({})" };
+    Ok(Expr::packed(Template::format(pattern, &[&variance]), false))
 }
 
 fn hugeint(integer: &Expr) -> Template {
@@ -372,9 +378,9 @@ fn hugeint(integer: &Expr) -> Template {
 fn bigint_sum_of_squares(call: &Call, input: &Expr) -> Template {
     let [first, last] =
         ["//", "%"].map(|half| Template::format(&format!("({{}} {half} 1000000000)"), &[&hugeint(input)]));
-    let sum = |one, other| sum_as_text(call, &Template::format("({} * {})", &[one, other]));
+    let sum = |one, other| call.render("sum", &Template::format("({} * {})", &[one, other]));
     Template::format(
-        "coldfront_sum(coldfront_sum(coldfront_product({}, '1000000000000000000'), coldfront_product({}, '2000000000')), {})",
+        "coldfront_sum(coldfront_sum(coldfront_product({}, 1000000000000000000), coldfront_product({}, 2000000000)), {})",
         &[&sum(&first, &first), &sum(&first, &last), &sum(&last, &last)],
     )
 }
@@ -382,11 +388,12 @@ fn bigint_sum_of_squares(call: &Call, input: &Expr) -> Template {
 /// Returns a sum whose result type in PostgreSQL is `numeric`.
 fn sum(call: &Call, input: &Expr) -> Expr {
     let decimals = match &input.decimals {
+        Decimals::Written { text, .. } => {
+            return Expr::packed(call.render("coldfront_total", text), number::stays_close(input));
+        }
         Decimals::ByRow(_) if call.clauses.over.is_some() => Decimals::Unknown,
-        // The engine cannot sum the exact text forms.
-        Decimals::Written { .. } => Decimals::Unknown,
         // An additional FILTER would slow down the whole aggregation.
-        Decimals::ByRow(scale) if number::is_from_text(input) => Decimals::ByRow(call.render("max", scale)),
+        Decimals::ByRow(scale) if number::source_text(input).is_some() => Decimals::ByRow(call.render("max", scale)),
         Decimals::ByRow(scale) => {
             let counted = match &call.clauses.filter {
                 Some(filter) => Template::format("{} AND {} IS NOT NULL", &[filter, &input.sql]),

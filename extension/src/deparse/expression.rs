@@ -12,6 +12,9 @@ pub const NUMERIC_TEXT: ColumnType = ColumnType::AsText { type_oid: coldfront_co
 /// The reason given for a number that the engine's decimals cannot approximate closely enough.
 pub const TOO_LONG: &str = "a numeric value that exceeds the engine's precision";
 
+/// The type of the decimal that approximates a packed number.
+pub const APPROXIMATION: ColumnType = ColumnType::Numeric { precision: 38, scale: 20 };
+
 /// The reason why something cannot be pushed down, as a noun phrase that EXPLAIN prints after "because of".
 #[derive(Debug, Clone)]
 pub struct NotShippable(pub String);
@@ -68,7 +71,8 @@ pub enum Decimals {
     Fixed,
     /// The scale varies by row, and this integer expression computes it.
     ByRow(Template),
-    /// The value may have more digits than the engine's decimals, so `text` computes PostgreSQL's exact output.
+    /// The value may have more digits than the engine's decimals, so `text` computes it exactly, as a *packed number*. That
+    /// is a blob with the digits and the scale, which only the engine's own functions understand.
     Written {
         text: Template,
         /// The engine's decimal approximation is precise enough for comparisons and arithmetic.
@@ -105,11 +109,20 @@ impl Expr {
         Self { sql, ty, origin: Origin::Column, needs_cast: false, decimals }
     }
 
-    /// Returns a number that is computed exactly as text, together with its decimal approximation.
-    pub fn exact_text(text: Template, is_close: bool) -> Self {
-        let sql = Template::format("CAST({} AS DECIMAL(38,20))", &[&text]);
-        let ty = ColumnType::Numeric { precision: 38, scale: 20 };
-        Self { decimals: Decimals::Written { text, is_close }, ..Self::computed(sql, ty) }
+    /// Returns a packed number, together with its decimal approximation.
+    pub fn packed(text: Template, is_close: bool) -> Self {
+        let sql = rounded_as("round", &text, APPROXIMATION);
+        Self { decimals: Decimals::Written { text, is_close }, ..Self::computed(sql, APPROXIMATION) }
+    }
+
+    /// Returns the SQL that computes the value without rounding it.
+    pub fn unrounded(&self) -> &Template {
+        if let Decimals::Written { text, .. } = &self.decimals { text } else { &self.sql }
+    }
+
+    /// Whether the engine computes the value as a packed number.
+    pub fn is_packed(&self) -> bool {
+        matches!(self.decimals, Decimals::Written { .. })
     }
 
     /// Returns the SQL of the value, and of the other forms in which it is known.
@@ -184,6 +197,18 @@ impl Expr {
     pub fn with_safe_pruning(self) -> Self {
         if has_wrong_bounds(self.ty) { self.masked() } else { self }
     }
+}
+
+/// Rounds a number of any form to an integer or a decimal type. `direction` is `round`, `trunc`, `floor` or `ceil`.
+pub fn rounded_as(direction: &str, number: &Template, ty: ColumnType) -> Template {
+    // The engine replaces a call whose argument is a constant NULL before it derives the type of the result.
+    let pattern = format!("CAST(coldfront_{direction}_as({{}}, CAST(0 AS {0})) AS {0})", ty.storage_type());
+    Template::format(&pattern, &[number])
+}
+
+/// Returns PostgreSQL's output of a packed number.
+pub fn printed(packed: &Template) -> Template {
+    Template::format("coldfront_digits({})", &[packed])
 }
 
 /// Whether DuckDB prunes row groups incorrectly by a type. The bounds of floating-point columns omit NaN.

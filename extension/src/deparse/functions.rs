@@ -6,7 +6,7 @@ use pgrx::pg_sys;
 use super::{
     datetime,
     expression::Contents,
-    expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable},
+    expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable, rounded_as},
     function_table::{Call, Entries},
     number, quotient,
     statement::Statement,
@@ -17,6 +17,10 @@ use crate::{
     pg::{self, tree::Tree},
 };
 
+/// The patterns of the unary operations on a packed number.
+const NEGATIVE: &str = "coldfront_difference(0, {})";
+const ABSOLUTE: &str = "coldfront_size({})";
+
 /// The kind of an arithmetic operator, with its symbol in the engine.
 enum Arithmetic {
     Int4(&'static str),
@@ -24,7 +28,6 @@ enum Arithmetic {
     /// `+` and `-` of numerics.
     Sum(&'static str),
     Product,
-    /// A numeric divided by a constant.
     Quotient,
     /// A date plus or minus a number of days.
     Days(&'static str),
@@ -78,26 +81,22 @@ impl<'a> Statement<'a> {
         let kind = arithmetic(function)?;
         let operands: Shippable<Vec<Expr>> = arguments.iter().map(|argument| self.expression(*argument, at)).collect();
         let is_alternative = self.case_depth > 0;
-        Some(operands.and_then(|operands| match (&kind, &operands[..]) {
-            (Arithmetic::Quotient, [left, right]) if is_alternative && !right.is_known() => {
-                quotient::exact(left, right)
+        Some(operands.and_then(|operands| {
+            match (&kind, &operands[..]) {
+                (Arithmetic::Quotient, [left, right]) if is_alternative && !right.is_known() => {
+                    quotient::exact(left, right)
+                }
+                (Arithmetic::Quotient, [left, right]) => quotient::by_reciprocal(left.clone(), right)
+                    .or_else(|why| self.fallible(&why.0).and_then(|()| quotient::exact(left, right))),
+                (Arithmetic::IntegerDivision(operator, ty), [left, right]) => {
+                    self.integer_division(left, operator, right, *ty)
+                }
+                _ if operands.iter().all(Expr::is_close) => compute(kind, operands),
+                (Arithmetic::Sum(operator), _) => number::exactly(number::exact_sum(operator), &operands, false),
+                (Arithmetic::Product, _) => number::exactly("coldfront_product({}, {})", &operands, false),
+                (Arithmetic::Negative, _) => number::exactly(NEGATIVE, &operands, false),
+                _ => not_shippable(TOO_LONG),
             }
-            (Arithmetic::Quotient, [left, right]) => {
-                let by_constant =
-                    if left.is_close() { quotient::by_constant(left.clone(), right) } else { not_shippable(TOO_LONG) };
-                by_constant.or_else(|why| self.fallible(&why.0).and_then(|()| quotient::exact(left, right)))
-            }
-            (Arithmetic::IntegerDivision(operator, ty), [left, right]) => {
-                self.integer_division(left, operator, right, *ty)
-            }
-            _ if operands.iter().all(Expr::is_close) => compute(kind, operands),
-            // These can be computed exactly from the text forms.
-            (Arithmetic::Sum(_) | Arithmetic::Product, _)
-                if operands.iter().all(|operand| number::as_text(operand).is_some()) =>
-            {
-                compute(kind, operands)
-            }
-            _ => not_shippable(TOO_LONG),
         }))
     }
 
@@ -135,8 +134,8 @@ impl<'a> Statement<'a> {
         match function.to_u32() {
             pg_sys::F_CONCAT | pg_sys::F_CONCAT_WS => return self.concatenation(call, at),
             pg_sys::F_FLOOR_NUMERIC => {
-                if let Some(floor) = self.floor_of_quotient(call.args().at(0), at) {
-                    return floor;
+                if let Some(Ok(floor)) = self.floor_of_quotient(call.args().at(0), at) {
+                    return Ok(floor);
                 }
             }
             pg_sys::FirstNormalObjectId.. => {
@@ -168,7 +167,7 @@ impl<'a> Statement<'a> {
     }
 
     fn call_in_code(&mut self, function: pg_sys::Oid, arguments: Vec<Expr>, collation: pg_sys::Oid) -> Shippable<Expr> {
-        if let Some(result) = self.text_number_function(function, &arguments) {
+        if let Some(result) = self.long_number_function(function, &arguments) {
             return result;
         }
         let arguments =
@@ -205,7 +204,7 @@ impl<'a> Statement<'a> {
                 let [argument] = &arguments[..] else { return not_shippable("abs") };
                 let decimals = match &argument.decimals {
                     Decimals::Written { text, is_close } => {
-                        Decimals::Written { text: Template::format("ltrim({}, '-')", &[text]), is_close: *is_close }
+                        Decimals::Written { text: Template::format(ABSOLUTE, &[text]), is_close: *is_close }
                     }
                     other => other.clone(),
                 };
@@ -216,35 +215,48 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Deparses the functions that work on the text of a number which the engine's decimals may not hold. Returns `None`
+    /// Deparses a function of a number that the engine's decimals may not hold, because it is packed or text. Returns `None`
     /// for any other function or argument.
-    fn text_number_function(&mut self, function: pg_sys::Oid, arguments: &[Expr]) -> Option<Shippable<Expr>> {
-        let text = match (arguments.first()?.ty, &arguments[0].decimals) {
-            (NUMERIC_TEXT, _) => arguments[0].clone().with_storage_type().sql,
-            (_, Decimals::Written { text, is_close }) if !is_close || function == pg_sys::F_FLOAT8_NUMERIC.into() => {
-                text.clone()
+    fn long_number_function(&mut self, function: pg_sys::Oid, arguments: &[Expr]) -> Option<Shippable<Expr>> {
+        let value = arguments.first().filter(|value| value.is_packed() || value.ty == NUMERIC_TEXT)?;
+        match function.to_u32() {
+            pg_sys::F_ABS_NUMERIC if !value.is_close() => return Some(number::exactly(ABSOLUTE, arguments, false)),
+            pg_sys::F_FLOAT8_NUMERIC => {
+                let sql = Template::format("coldfront_parse_double({})", &[&number::output(value)?]);
+                return Some(self.fallible(TOO_LONG).map(|()| Expr::computed(sql, ColumnType::Float8)));
             }
-            _ => return None,
-        };
-        let rounded = |scale: i32| {
-            let scale = i8::try_from(scale).ok().filter(|scale| (0..=18).contains(scale))?;
-            Some(ColumnType::Numeric { precision: 19 + scale as u8, scale })
-        };
-        let ty = match (function.to_u32(), arguments.get(1).map(|argument| &argument.origin)) {
-            (pg_sys::F_FLOAT8_NUMERIC, _) => ColumnType::Float8,
-            (pg_sys::F_ROUND_NUMERIC, _) => rounded(0)?,
-            (pg_sys::F_ROUND_NUMERIC_INT4, Some(Origin::Constant(_, Contents::Word(scale)))) => {
-                rounded(scale.value() as i32)?
-            }
-            (pg_sys::F_NUMERIC_NUMERIC_INT4, _) => typmod_type(arguments).ok()?,
-            _ => return None,
-        };
-        let pattern = match ty {
-            ColumnType::Float8 => "coldfront_parse_double({})".to_owned(),
-            _ => format!("CAST(coldfront_rescale({{}}, {}) AS {})", number::scale(ty), ty.storage_type()),
-        };
-        Some(self.fallible(TOO_LONG).map(|()| Expr::computed(Template::format(&pattern, &[&text]), ty)))
+            _ => {}
+        }
+        let (direction, ty) = rounding(function, arguments)?;
+        let rounded = Expr::computed(rounded_as(direction, &number::operand(value)?, ty), ty);
+        Some(if value.is_packed() && value.is_close() {
+            Ok(rounded)
+        } else {
+            self.fallible(TOO_LONG).map(|()| rounded)
+        })
     }
+}
+
+/// Returns the direction and the result type of a function or a cast that rounds a `numeric` of any size.
+fn rounding(function: pg_sys::Oid, arguments: &[Expr]) -> Option<(&'static str, ColumnType)> {
+    let decimal = || {
+        let scale = match arguments.get(1).map(|argument| &argument.origin) {
+            Some(Origin::Constant(_, Contents::Word(scale))) => i8::try_from(scale.value() as i32).ok()?,
+            Some(_) => return None,
+            None => 0,
+        };
+        (0..=18).contains(&scale).then(|| ColumnType::Numeric { precision: 19 + scale as u8, scale })
+    };
+    Some(match function.to_u32() {
+        pg_sys::F_ROUND_NUMERIC | pg_sys::F_ROUND_NUMERIC_INT4 => ("round", decimal()?),
+        pg_sys::F_TRUNC_NUMERIC | pg_sys::F_TRUNC_NUMERIC_INT4 => ("trunc", decimal()?),
+        pg_sys::F_FLOOR_NUMERIC => ("floor", decimal()?),
+        pg_sys::F_CEIL_NUMERIC | pg_sys::F_CEILING_NUMERIC => ("ceil", decimal()?),
+        pg_sys::F_NUMERIC_NUMERIC_INT4 => ("round", typmod_type(arguments).ok()?),
+        pg_sys::F_INT4_NUMERIC => ("round", ColumnType::Int4),
+        pg_sys::F_INT8_NUMERIC => ("round", ColumnType::Int8),
+        _ => return None,
+    })
 }
 
 /// Returns the result type of a cast from `numeric` to `numeric(precision, scale)`.
@@ -262,7 +274,7 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
         let sql = Template::format("(-{})", &[&operand.sql]);
         let decimals = match operand.decimals {
             Decimals::Written { text, is_close } => {
-                Decimals::Written { text: Template::format("coldfront_difference('0', {})", &[&text]), is_close }
+                Decimals::Written { text: Template::format(NEGATIVE, &[&text]), is_close }
             }
             other => other,
         };

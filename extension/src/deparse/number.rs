@@ -12,7 +12,7 @@ use coldfront_core::{
 
 use super::{
     expression::Contents,
-    expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable},
+    expression::{APPROXIMATION, Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable, printed},
     template::{Template, When},
 };
 
@@ -88,10 +88,14 @@ pub fn sum(left: Expr, operator: &str, right: Expr) -> Expr {
         left = widened_on_retry(left);
     }
     let (needed, _, scale) = width(&left, &right);
-    let text_pattern = if operator == "+" { "coldfront_sum({}, {})" } else { "coldfront_difference({}, {})" };
-    let decimals = combined(&left, &right, "greatest({}, {})", text_pattern);
+    let decimals = combined(&left, &right, "greatest({}, {})", exact_sum(operator));
     let sql = Template::format(&format!("({{}} {operator} {{}})"), &[&left.sql, &right.sql]);
     Expr { decimals, ..Expr::computed(sql, numeric(needed.min(LONG), scale)) }
+}
+
+/// Returns the pattern that adds or subtracts two [`operand`]s.
+pub fn exact_sum(operator: &str) -> &'static str {
+    if operator == "+" { "coldfront_sum({}, {})" } else { "coldfront_difference({}, {})" }
 }
 
 pub fn product(left: Expr, right: Expr) -> Shippable<Expr> {
@@ -110,13 +114,13 @@ pub fn product(left: Expr, right: Expr) -> Shippable<Expr> {
 }
 
 /// Derives the display scale of a binary operation. The pattern `scale_pattern` combines the scales of the operands, and
-/// `text_pattern` computes the result from their text forms.
-fn combined(left: &Expr, right: &Expr, scale_pattern: &str, text_pattern: &str) -> Decimals {
+/// `exact_pattern` computes the result as a packed number.
+fn combined(left: &Expr, right: &Expr, scale_pattern: &str, exact_pattern: &str) -> Decimals {
     match (&left.decimals, &right.decimals) {
         (Decimals::Fixed, Decimals::Fixed) => Decimals::Fixed,
-        (Decimals::Written { .. }, _) | (_, Decimals::Written { .. }) => match (as_text(left), as_text(right)) {
+        (Decimals::Written { .. }, _) | (_, Decimals::Written { .. }) => match (operand(left), operand(right)) {
             (Some(one), Some(other)) => Decimals::Written {
-                text: Template::format(text_pattern, &[&one, &other]),
+                text: Template::format(exact_pattern, &[&one, &other]),
                 is_close: left.is_close() && right.is_close(),
             },
             _ => Decimals::Unknown,
@@ -128,10 +132,42 @@ fn combined(left: &Expr, right: &Expr, scale_pattern: &str, text_pattern: &str) 
     }
 }
 
+/// Returns a number with its display scale, as an argument of the engine's exact functions.
+pub fn operand(number: &Expr) -> Option<Template> {
+    let decimal = || number.clone().with_storage_type().sql;
+    match (&number.decimals, number.ty) {
+        (Decimals::Written { text, .. }, _) => Some(text.clone()),
+        (Decimals::Fixed, ColumnType::Numeric { .. } | NUMERIC_TEXT) => Some(decimal()),
+        (Decimals::ByRow(scale), _) => Some(match source_text(number) {
+            Some(text) => text,
+            None => Template::format("coldfront_with_scale({}, {})", &[&decimal(), scale]),
+        }),
+        _ => None,
+    }
+}
+
+/// Applies one of the engine's exact functions, which `pattern` calls.
+pub fn exactly(pattern: &str, numbers: &[Expr], is_close: bool) -> Shippable<Expr> {
+    let Some(operands) = numbers.iter().map(operand).collect::<Option<Vec<_>>>() else {
+        return not_shippable("exact arithmetic on numeric values of an unknown scale");
+    };
+    Ok(Expr::packed(Template::format(pattern, &operands.iter().collect::<Vec<_>>()), is_close))
+}
+
+/// Converts an [`operand`] to a packed number.
+pub fn packed(operand: &Template) -> Template {
+    Template::format("coldfront_number({})", &[operand])
+}
+
+/// Whether a number, and a sum of such numbers, loses nothing that matters in the approximation of a packed number.
+pub fn stays_close(number: &Expr) -> bool {
+    number.is_close() && scale(number.ty) <= scale(APPROXIMATION)
+}
+
 /// Formats a decimal with all digits of its scale. The engine's cast omits the zero before the point if the type has no
 /// integer digits. From a scale of 18, that can be true of the engine's type without being true of `ty`, which includes
 /// the widening of a retry.
-pub fn decimal_text(decimal: &Template, ty: ColumnType) -> Template {
+fn decimal_text(decimal: &Template, ty: ColumnType) -> Template {
     let needs_zero = matches!(ty, ColumnType::Numeric { precision, .. } if scale(ty) >= precision.min(SHORT));
     Template::format(if needs_zero { "coldfront_nested_text({})" } else { "CAST({} AS VARCHAR)" }, &[decimal])
 }
@@ -139,7 +175,7 @@ pub fn decimal_text(decimal: &Template, ty: ColumnType) -> Template {
 /// Returns an expression that formats a number as PostgreSQL does.
 pub fn as_text(number: &Expr) -> Option<Template> {
     match (&number.decimals, number.ty) {
-        (Decimals::Written { text, .. }, _) => Some(text.clone()),
+        (Decimals::Written { text, .. }, _) => Some(printed(text)),
         (Decimals::Fixed, ColumnType::Numeric { .. }) => {
             Some(decimal_text(&number.clone().with_storage_type().sql, number.ty))
         }
@@ -154,23 +190,23 @@ pub fn as_text(number: &Expr) -> Option<Template> {
     }
 }
 
-/// Returns a string expression that sorts in numeric order.
+/// Returns a blob that sorts in numeric order.
 pub fn order_key(number: &Expr) -> Shippable<Template> {
     match (&number.decimals, &number.origin, number.ty) {
         (_, Origin::Null, _) => Ok(Template::text("NULL")),
         (Decimals::Written { text, .. }, ..) => Ok(Template::format("coldfront_order({})", &[text])),
         (.., ColumnType::Numeric { .. }) => {
-            Ok(Template::format("coldfront_order(CAST({} AS VARCHAR))", &[&number.clone().with_storage_type().sql]))
+            Ok(Template::format("coldfront_order({})", &[&number.clone().with_storage_type().sql]))
         }
         _ => not_shippable("a comparison of a quotient with a type other than numeric"),
     }
 }
 
-/// Returns exact comparison keys for two numbers if the engine's decimals might not distinguish them.
+/// Returns exact comparison keys for two numbers if one of them is packed.
 pub fn exact_keys(left: &Expr, right: &Expr) -> Option<Shippable<[Template; 2]>> {
-    let is_text = |number: &Expr| matches!(number.decimals, Decimals::Written { .. });
-    let is_distinguishable = left.is_close() && right.is_close() && !(is_text(left) && is_text(right));
-    (!is_distinguishable).then(|| Ok([order_key(left)?, order_key(right)?]))
+    // A number of unknown scale may be an approximation itself, which only another approximation can equal.
+    let needs_key = |one: &Expr, other: &Expr| one.is_packed() && (!one.is_close() || other.can_be_returned());
+    (needs_key(left, right) || needs_key(right, left)).then(|| Ok([order_key(left)?, order_key(right)?]))
 }
 
 /// Returns an engine expression for the display scale of a value.
@@ -201,21 +237,21 @@ pub fn aligned(numbers: Vec<Expr>) -> Vec<Expr> {
     numbers.into_iter().map(cast).collect()
 }
 
-/// Like [`aligned`], for numbers that are only compared. If the cast overflows, the retry compares string sort keys.
+/// Like [`aligned`], for numbers that are only compared. If the cast overflows, the retry compares sort keys.
 pub fn comparable(numbers: Vec<Expr>) -> Vec<Expr> {
     let (whole, scale) = required_digits(numbers.iter());
     if whole + scale <= LONG {
         return numbers;
     }
-    let by_text = |number: Expr| {
+    let by_key = |number: Expr| {
         let mut sql = Template::when(When::Short, "CAST(");
-        sql.append(Template::when(When::Wide, "coldfront_order(CAST("));
+        sql.append(Template::when(When::Wide, "coldfront_order("));
         sql.append(number.sql);
         sql.append(Template::when(When::Short, &format!(" AS DECIMAL({LONG},{scale}))")));
-        sql.append(Template::when(When::Wide, " AS VARCHAR))"));
+        sql.append(Template::when(When::Wide, ")"));
         Expr { sql, ty: numeric(LONG, scale), ..number }
     };
-    numbers.into_iter().map(by_text).collect()
+    numbers.into_iter().map(by_key).collect()
 }
 
 /// Whether the engine compares two values exactly without a cast.
@@ -297,11 +333,13 @@ pub fn from_text(text: &Template) -> Expr {
     Expr { decimals: Decimals::ByRow(Template::format("coldfront_scale({})", &[text])), ..decimal }
 }
 
-/// Whether a number is an unchanged result of [`from_text`]. Its scale is then NULL exactly if the number is.
-pub fn is_from_text(number: &Expr) -> bool {
-    let Decimals::ByRow(scale) = &number.decimals else { return false };
-    let argument = number.sql.strip_prefix("coldfront_decimal(");
-    argument.is_some() && argument == scale.strip_prefix("coldfront_scale(")
+/// Returns the argument of [`from_text`], if a number is its unchanged result. The scale of such a number is NULL exactly if
+/// the number is.
+pub fn source_text(number: &Expr) -> Option<Template> {
+    let Decimals::ByRow(scale) = &number.decimals else { return None };
+    // This ends with the closing parenthesis of the call.
+    let rest = number.sql.strip_prefix("coldfront_decimal(")?;
+    (scale.strip_prefix("coldfront_scale(")? == rest).then(|| Template::format("({}", &[&rest]))
 }
 
 /// Returns PostgreSQL's output of a `numeric`, also of one that the engine holds as text.

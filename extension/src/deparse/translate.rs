@@ -191,9 +191,7 @@ impl<'a> Statement<'a> {
         if let Some(result) = self.arithmetic(function, &arguments, at) {
             return result;
         }
-        if let [left, right] = arguments[..]
-            && let Some(result) = self.compare_quotients(function, left, right, at)
-        {
+        if let Some(result) = self.compare_with_time_bound(expression, at) {
             return result;
         }
         if let Some(result) = self.compare_datetimes(function, &arguments, at) {
@@ -232,11 +230,11 @@ impl<'a> Statement<'a> {
     fn null_if(&mut self, call: Tree<'a, pg_sys::OpExpr>, at: usize) -> Shippable<Expr> {
         let value = self.expression(call.args().at(0), at)?.with_storage_type();
         let other = self.expression(call.args().at(1), at)?;
-        if matches!(value.decimals, Decimals::Written { .. }) {
-            return not_shippable("NULLIF of a quotient");
-        }
         let is_equal = compare::comparison(call.function(), call.inputcollid(), value.clone(), other)?;
-        let sql = Template::format("CASE WHEN {} THEN NULL ELSE {} END", &[&is_equal.sql, &value.sql]);
+        let sql = Template::format("CASE WHEN {} THEN NULL ELSE {} END", &[&is_equal.sql, value.unrounded()]);
+        if value.is_packed() {
+            return Ok(Expr::packed(sql, number::stays_close(&value)));
+        }
         Ok(Expr { sql, origin: Origin::Computed, ..value })
     }
 
@@ -275,7 +273,7 @@ impl<'a> Statement<'a> {
         }
         let tested = self.unconverted(test.arg(), at)?.with_safe_pruning();
         let word = if test.nulltesttype() == pg_sys::NullTestType::IS_NULL { "IS NULL" } else { "IS NOT NULL" };
-        Ok(Expr::boolean(Template::format(&format!("({{}} {word})"), &[&tested.sql])))
+        Ok(Expr::boolean(Template::format(&format!("({{}} {word})"), &[tested.unrounded()])))
     }
 
     fn boolean_test(&mut self, test: Tree<'a, pg_sys::BooleanTest>, at: usize) -> Shippable<Expr> {
@@ -395,8 +393,8 @@ fn one_of(
         let values: Vec<Template> = results.into_iter().map(|result| result.sql).collect();
         return Ok(Expr::computed(text(&values), ty).needing_cast());
     }
-    if results.iter().any(|result| matches!(result.decimals, Decimals::Written { .. })) {
-        return one_as_text(&results, text);
+    if results.iter().any(Expr::is_packed) {
+        return one_packed(&results, text);
     }
     let results = number::aligned(results.into_iter().map(Expr::with_storage_type).collect());
     let (ty, is_uniform) = number::common(&results);
@@ -410,13 +408,14 @@ fn one_of(
     Ok(Expr { decimals, ..Expr::computed(text(&values), ty) })
 }
 
-fn one_as_text(results: &[Expr], text: impl Fn(&[Template]) -> Template) -> Shippable<Expr> {
-    let as_text = |result: &Expr| match result.origin {
+fn one_packed(results: &[Expr], text: impl Fn(&[Template]) -> Template) -> Shippable<Expr> {
+    let packed = |result: &Expr| match result.origin {
         Origin::Null => Some(Template::text("NULL")),
-        _ => number::as_text(result),
+        _ if result.is_packed() => number::operand(result),
+        _ => number::operand(result).map(|operand| number::packed(&operand)),
     };
-    match results.iter().map(as_text).collect::<Option<Vec<_>>>() {
-        Some(texts) => Ok(Expr::exact_text(text(&texts), results.iter().all(Expr::is_close))),
+    match results.iter().map(packed).collect::<Option<Vec<_>>>() {
+        Some(numbers) => Ok(Expr::packed(text(&numbers), results.iter().all(Expr::is_close))),
         None => not_shippable("CASE or COALESCE results whose scale varies by row"),
     }
 }

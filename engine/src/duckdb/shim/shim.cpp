@@ -5,6 +5,8 @@
 // release. It is one translation unit because DuckDB's headers take long to compile. No exception may reach Rust.
 
 #include "aggregates.hpp"
+#include "barrier.hpp"
+#include "deferral.hpp"
 #include "duckdb/catalog/catalog_entry/table_function_catalog_entry.hpp"
 #include "duckdb/execution/executor.hpp"
 #include "duckdb/main/extension/extension_loader.hpp"
@@ -14,8 +16,10 @@
 #include "extremes.hpp"
 #include "interrupts.hpp"
 #include "memory.hpp"
+#include "numbers.hpp"
 #include "portions.hpp"
 #include "transaction.hpp"
+#include "zstd.hpp"
 
 using namespace coldfront;
 
@@ -30,9 +34,12 @@ extern "C" bool cf_install(duckdb_database database, RustFileSystem *file_system
 		loader.RegisterFunction(ScanFunction(loader.GetTableFunction("parquet_scan").functions.GetFunctionByOffset(0)));
 		loader.RegisterFunction(Extreme<-1>::Named("coldfront_min"));
 		loader.RegisterFunction(Extreme<1>::Named("coldfront_max"));
+		loader.RegisterFunction(Total::Named("coldfront_total"));
 		OptimizerExtension optimizer;
 		optimizer.optimize_function = [](OptimizerExtensionInput &input, unique_ptr<LogicalOperator> &plan) {
 			ReplaceAggregates(input.context, plan);
+			DeferColumns(input.optimizer.binder, plan);
+			CompleteBarriers(*plan);
 			MakeInterruptible(*plan);
 			LimitChunksOfQuery(plan);
 		};

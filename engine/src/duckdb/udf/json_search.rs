@@ -7,7 +7,7 @@ use super::{
     json::{self, DEPTH_MAX},
     json_path::parsed,
     json_scan::{self, valid},
-    number_order,
+    number_text,
     scalar::function,
     unsupported,
 };
@@ -169,13 +169,13 @@ fn contains(json: &str, other: &str, level: u32) -> Result<bool, String> {
 pub(super) fn compare_numbers(one: &str, other: &str) -> Result<Ordering, String> {
     // Rounding preserves the order of numbers, but can make different ones equal.
     let rounded = one.parse::<f64>().ok().zip(other.parse::<f64>().ok()).and_then(|(a, b)| a.partial_cmp(&b));
-    let key = |json| {
+    let printed = |json| {
         let mut text = String::new();
-        json::write_number(json, &mut text).and_then(|()| number_order::order([&text]))
+        json::write_number(json, &mut text).map(|()| text)
     };
     match rounded {
         Some(order) if order.is_ne() || one == other => Ok(order),
-        _ => Ok(key(one)?.cmp(&key(other)?)),
+        _ => number_text::compare(&printed(one)?, &printed(other)?),
     }
 }
 

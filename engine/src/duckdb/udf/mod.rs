@@ -4,8 +4,10 @@
 //! then runs the query itself.
 
 mod array;
+mod bucket;
 mod byte_runs;
 mod collation;
+mod digits;
 mod distance;
 mod exact;
 mod float;
@@ -19,8 +21,10 @@ mod json_scan;
 mod json_search;
 mod nested;
 mod network;
+mod number;
 mod number_order;
 mod number_text;
+mod number_vector;
 mod ordered_set;
 mod parse;
 mod quotient;
@@ -28,6 +32,7 @@ mod scalar;
 mod substring;
 mod text;
 mod time;
+mod total;
 
 pub(super) use json_members::forget as forget_documents;
 

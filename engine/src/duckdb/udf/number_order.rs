@@ -1,42 +1,59 @@
-//! The scalar function `coldfront_order(text)`, which maps a decimal number of any precision to a string sort key.
-//! DuckDB's decimals have at most 38 digits, and quotients may have more.
+//! Sort keys for numbers of any precision. DuckDB's decimals have at most 38 digits, and quotients may have more.
 
-/// Added to the decimal exponent so that it is never negative.
-const EXPONENT_BIAS: i64 = 5_000;
+use super::digits::{Computed, Digits};
+use super::number::{Blob, Number, SHORT_BYTES};
 
-pub(super) fn order([number]: [&str; 1]) -> Result<String, String> {
-    let (is_negative, unsigned) = number.strip_prefix('-').map_or((false, number), |rest| (true, rest));
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    if unsigned.len() <= usize::from(unsigned.contains('.'))
-        || !whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit())
-    {
-        return Err(format!("{number} is not a decimal number"));
+/// A short key holds this many significant digits.
+const HEAD_DIGITS: i32 = 23;
+const ALL_DIGITS: i32 = 77;
+/// The first two bytes of the key of zero. Those of a positive number are its decimal exponent plus `POSITIVE`.
+const ZERO: u128 = 0x8000;
+const POSITIVE: i32 = 0x8200;
+
+/// Bytes that sort as their number does. Equal numbers have the same key, whatever their scales.
+///
+/// A short key has the exponent, the leading digits, and a bit that tells whether others follow. A long one adds those.
+pub type Key = Blob<{ SHORT_BYTES + 32 }>;
+
+#[inline(always)]
+pub fn order<D: Digits>(number: Number<D>) -> Computed<Key> {
+    let (digits, size) = (number.unscaled.count(), number.unscaled.size());
+    let (head, tail) = match digits - HEAD_DIGITS {
+        more @ 1.. => size.split(D::power(more)?),
+        more => (size.times(D::power(-more)?)?, D::ZERO),
+    };
+    let exponent = if digits == 0 { ZERO } else { (POSITIVE + digits - number.scale) as u128 };
+    let head = (exponent << 80 | (head.to_short()? as u128) << 1 | u128::from(tail != D::ZERO)) << 32;
+    // Negative numbers sort in reverse.
+    let is_negative = number.unscaled < D::ZERO;
+    let head = if is_negative { !head } else { head };
+    if tail == D::ZERO {
+        return Ok(Blob::Short(head.swap_bytes()));
     }
-    let whole = whole.trim_start_matches('0');
-    let digits = format!("{whole}{fraction}");
-    let significant = digits.trim_start_matches('0');
-    let exponent = whole.len() as i64 - (digits.len() - significant.len()) as i64;
-    let significant = significant.trim_end_matches('0');
-    if significant.is_empty() {
-        return Ok("1".into());
-    }
-    let size = format!("{:04}{significant}", exponent + EXPONENT_BIAS);
-    if !is_negative {
-        return Ok(format!("2{size}"));
-    }
-    // Negative numbers sort in reverse: complement the digits, and add `~` so that a prefix sorts after its extensions.
-    let mirrored: String = size.bytes().map(|digit| char::from(b'0' + b'9' - digit)).collect();
-    Ok(format!("0{mirrored}~"))
+    let tail = tail.to_long().times(Digits::power(ALL_DIGITS - digits)?)?.to_be_bytes();
+    let mut key = [0; SHORT_BYTES + 32];
+    key[..SHORT_BYTES].copy_from_slice(&head.to_be_bytes()[..SHORT_BYTES]);
+    key[SHORT_BYTES..].copy_from_slice(&tail.map(|byte| if is_negative { !byte } else { byte }));
+    Ok(Blob::Long(key))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn key(text: &str) -> Vec<u8> {
+        match order(<Number>::parse(text).unwrap()).unwrap() {
+            Blob::Short(bytes) => bytes.to_le_bytes()[..SHORT_BYTES].into(),
+            Blob::Long(bytes) => bytes.into(),
+        }
+    }
+
     #[test]
-    fn texts_are_ordered_like_their_numbers() {
+    fn keys_are_ordered_like_their_numbers() {
         let numbers = [
             "-123456789012345678901234567890123456789012",
+            "-100.500000000000000000000000000000000000000000002",
+            "-100.5000000000000000000000000000000000000000000010",
             "-100.5",
             "-100.49",
             "-100",
@@ -59,13 +76,14 @@ mod tests {
             "100",
             "100.49",
             "100.5",
+            "100.5000000000000000000000000000000000000000000010",
+            "100.500000000000000000000000000000000000000000002",
             "123456789012345678901234567890123456789012",
         ];
-        let keys: Vec<String> = numbers.iter().map(|number| order([number]).unwrap()).collect();
+        let keys = numbers.map(key);
         assert!(keys.is_sorted_by(|left, right| left < right), "{keys:?}");
-        for same in [["1", "1.000"], ["-0.00", "0"], ["0010.50", "10.5"]] {
-            assert_eq!(order([same[0]]), order([same[1]]));
+        for same in [["1", "1.000"], ["-0.00", "0"], ["0010.50", "10.5"], ["-7", "-7.000000000000000000000000000"]] {
+            assert_eq!(key(same[0]), key(same[1]));
         }
-        assert!(order(["1e5"]).is_err() && order([""]).is_err() && order(["NaN"]).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Conversions between numbers and their text. A `numeric` without a precision is stored as text, in its output format.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, cmp::Ordering};
 
 use coldfront_core::numeric::{TEXT_PRECISION, TEXT_SCALE};
 
@@ -44,6 +44,13 @@ pub(super) fn parts(text: &str) -> Result<(&str, &str, &str), String> {
     let fraction = rest.strip_prefix('.').unwrap_or(rest);
     let is_plain = !whole.is_empty() && fraction.bytes().all(|digit| digit.is_ascii_digit());
     checked(is_plain, (sign, whole, fraction), SYNTAX)
+}
+
+/// Compares two numbers of any length, in the output format of `numeric`.
+pub(super) fn compare(one: &str, other: &str) -> Result<Ordering, String> {
+    let [one, other] = [parts(one)?, parts(other)?]
+        .map(|(sign, whole, fraction)| (sign.is_empty(), (whole.len(), whole, fraction.trim_end_matches('0'))));
+    Ok(one.0.cmp(&other.0).then(if one.0 { one.1.cmp(&other.1) } else { other.1.cmp(&one.1) }))
 }
 
 /// Converts a number that has few enough digits for 64 bits, in one pass. Nearly all values qualify.
@@ -170,6 +177,16 @@ mod tests {
     fn a_number_is_printed_if_printing_keeps_it() {
         for text in texts("-.01e ", 6) {
             assert_eq!(is_printed(&text), reprinted(&text).is_ok_and(|printed| printed == text), "{text}");
+        }
+    }
+
+    #[test]
+    fn texts_compare_as_their_numbers() {
+        let numbers: Vec<_> = texts("-.019", 4).into_iter().filter(|text| is_printed(text)).collect();
+        for one in &numbers {
+            for other in &numbers {
+                assert_eq!(compare(one, other), Ok(short_decimal(one).cmp(&short_decimal(other))), "{one} {other}");
+            }
         }
     }
 

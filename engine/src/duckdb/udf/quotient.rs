@@ -1,102 +1,59 @@
-//! The scalar function `coldfront_quotient(text, text)`: PostgreSQL's division of two numerics, digit for digit. DuckDB
-//! divides decimals as floating-point numbers.
+//! PostgreSQL's division of two numerics, digit for digit. DuckDB divides decimals as floating-point numbers.
 
-use arrow_buffer::i256;
+use super::digits::{Computed, Digits, Failure, POWERS};
+use super::number::{self, Number, Rounding};
 
 /// The decimal digits in one of PostgreSQL's base-10000 digits.
 const GROUP: i32 = 4;
 /// The minimum number of significant digits in a quotient (`NUMERIC_MIN_SIG_DIGITS`).
 const SIGNIFICANT: i32 = 16;
 
-/// A number of at most 76 digits.
-pub(super) struct Number {
-    pub unscaled: i256,
-    pub scale: i32,
+/// Returns the weight and the value of the first nonzero base-10000 digit.
+#[inline(always)]
+fn first_group<D: Digits>(number: Number<D>) -> Computed<(i32, u64)> {
+    let (size, scale) = match number.unscaled.size().to_short().map(u64::try_from) {
+        Ok(Ok(0)) => return Ok((0, 0)),
+        Ok(Ok(size)) => (size, number.scale),
+        _ => leading_digits(number)?,
+    };
+    let place = (i128::from(size).count() - 1 - scale).div_euclid(GROUP);
+    let later_digits = scale + GROUP * place;
+    let unit = POWERS[later_digits.unsigned_abs() as usize] as u64;
+    Ok((place, if later_digits > 0 { size / unit } else { size * unit }))
 }
 
-impl Number {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let digits = [whole, fraction].concat();
-        let unscaled = digits.parse().ok().map(i256::from_i128).or_else(|| i256::from_string(&digits));
-        let unscaled = unscaled.ok_or_else(|| format!("{text} is not a number of at most 76 digits"))?;
-        Ok(Self { unscaled, scale: fraction.len() as i32 })
-    }
-
-    /// Returns the digits of the unscaled value. Printing an `i256` is many times slower than printing an `i128`.
-    fn digits(&self) -> String {
-        let size = self.unscaled.wrapping_abs();
-        size.to_i128().map_or_else(|| size.to_string(), |size| size.to_string())
-    }
-
-    /// Returns the unscaled value at a larger scale.
-    pub fn unscaled_to(&self, scale: i32) -> Result<i256, String> {
-        // Each factor fits in an `i128`.
-        (self.scale..scale)
-            .step_by(38)
-            .try_fold(self.unscaled, |number, at| {
-                number.checked_mul(i256::from_i128(10_i128.pow((scale - at).min(38) as u32)))
-            })
-            .ok_or_else(too_long)
-    }
-
-    /// Returns the weight and the value of the first nonzero base-10000 digit.
-    fn first_group(&self) -> (i32, i128) {
-        if self.unscaled == i256::ZERO {
-            return (0, 0);
-        }
-        let digits = self.digits();
-        let place = (digits.len() as i32 - 1 - self.scale).div_euclid(GROUP);
-        // Digits of the number that are in this group or before it.
-        let taken = digits.len() as i32 - self.scale - GROUP * place;
-        let group = format!("{digits:0<width$}", width = taken.max(0) as usize);
-        (place, group[..taken as usize].parse().unwrap_or(0))
-    }
+/// Cuts a long number down to the digits that fit in 64 bits, and returns them with their scale.
+#[inline(never)]
+fn leading_digits<D: Digits>(number: Number<D>) -> Computed<(u64, i32)> {
+    let scale = number.scale - (number.unscaled.count() - u64::MAX.ilog10() as i32);
+    Ok((number.size().rounded_to(scale, Rounding::TowardZero)?.to_short()? as u64, scale))
 }
 
-impl std::fmt::Display for Number {
-    /// Prints all decimal places, including trailing zeros.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let scale = self.scale as usize;
-        let sign = if self.unscaled.is_negative() { "-" } else { "" };
-        let digits = format!("{:0>width$}", self.digits(), width = scale + 1);
-        let (whole, fraction) = digits.split_at(digits.len() - scale);
-        write!(f, "{sign}{whole}{}{fraction}", if scale > 0 { "." } else { "" })
-    }
-}
-
-pub(super) fn too_long() -> String {
-    "a number has more than 76 digits".into()
-}
-
-/// Returns `dividend / divisor` at the scale that PostgreSQL chooses (`select_div_scale` in `numeric.c`).
-pub(super) fn quotient(dividend: &Number, divisor: &Number) -> Result<Number, String> {
-    if divisor.unscaled == i256::ZERO {
-        return Err("division by zero".into());
-    }
-    let ((place, first), (other_place, other_first)) = (dividend.first_group(), divisor.first_group());
+/// Returns the scale that PostgreSQL chooses for a quotient (`select_div_scale` in `numeric.c`).
+#[inline(always)]
+pub(super) fn scale<D: Digits>(dividend: Number<D>, divisor: Number<D>) -> Computed<i32> {
+    let ((place, first), (other_place, other_first)) = (first_group(dividend)?, first_group(divisor)?);
     let weight = place - other_place - i32::from(first <= other_first);
-    let scale = (SIGNIFICANT - weight * GROUP).max(dividend.scale).max(divisor.scale);
-    let size = |number: &Number| Number { unscaled: number.unscaled.wrapping_abs(), scale: number.scale };
-    let shifted = size(dividend).unscaled_to(scale + divisor.scale)?;
-    let by = size(divisor).unscaled;
-    let mut out = shifted.checked_div(by).ok_or_else(too_long)?;
-    let rest = shifted.checked_rem(by).ok_or_else(too_long)?;
-    if rest.checked_add(rest).ok_or_else(too_long)? >= by {
-        out = out.checked_add(i256::ONE).ok_or_else(too_long)?;
-    }
-    let is_negative = dividend.unscaled.is_negative() != divisor.unscaled.is_negative();
-    Ok(Number { unscaled: if is_negative { out.wrapping_neg() } else { out }, scale })
+    Ok((SIGNIFICANT - weight * GROUP).max(dividend.scale).max(divisor.scale))
 }
 
-/// The body of the SQL function. An error aborts the statement.
-pub(super) fn divide([dividend, divisor]: [&str; 2]) -> Result<String, String> {
-    Ok(quotient(&Number::parse(dividend)?, &Number::parse(divisor)?)?.to_string())
+#[inline(always)]
+pub(super) fn quotient<D: Digits>(dividend: Number<D>, divisor: Number<D>) -> Computed<Number<D>> {
+    if divisor.unscaled == D::ZERO {
+        return Err(Failure::DivisionByZero);
+    }
+    let scale = scale(dividend, divisor)?;
+    let shifted = dividend.unscaled_to(scale + divisor.scale)?;
+    Number::new(number::divided(shifted, divisor.unscaled, Rounding::Nearest)?, scale)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn divide([dividend, divisor]: [&str; 2]) -> Result<String, String> {
+        Ok(quotient(<Number>::parse(dividend)?, Number::parse(divisor)?)?.text())
+    }
 
     /// The expected values come from PostgreSQL 18.
     #[test]
@@ -131,7 +88,7 @@ mod tests {
         let database = crate::duckdb::Database::open(&[]).unwrap();
         let mut connection = database.connect().unwrap();
         super::super::register(&connection).unwrap();
-        let sql = "SELECT CASE WHEN coldfront_quotient(10::VARCHAR, x) IS DISTINCT FROM y THEN error(x) END
+        let sql = "SELECT CASE WHEN coldfront_digits(coldfront_quotient(10, x)) IS DISTINCT FROM y THEN error(x) END
                      FROM (VALUES ('3', '3.3333333333333333'), (NULL, NULL), ('-4.0', '-2.5000000000000000')) AS t(x, y)";
         connection.execute(sql).unwrap();
     }

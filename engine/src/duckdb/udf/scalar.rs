@@ -12,7 +12,9 @@ use libduckdb_sys as ffi;
 use crate::duckdb::connection::Connection;
 use crate::duckdb::error::{Error, Kind};
 
-type Callback = unsafe extern "C" fn(ffi::duckdb_function_info, ffi::duckdb_data_chunk, ffi::duckdb_vector);
+pub type Callback = unsafe extern "C" fn(ffi::duckdb_function_info, ffi::duckdb_data_chunk, ffi::duckdb_vector);
+/// A function of the C++ layer that sets a property for which the C API has no call. It accepts any valid function.
+pub type Adjustment = unsafe extern "C" fn(ffi::duckdb_scalar_function);
 
 unsafe extern "C" {
     fn cf_set_string(vector: ffi::duckdb_vector, row: u64, data: *const u8, size: u64) -> bool;
@@ -181,8 +183,8 @@ const INLINED_BYTES: usize = 12;
 ///
 /// # Safety
 /// `data` belongs to the flat `vector`, which has room for `row`, and the bytes are valid for its type.
-#[inline]
-unsafe fn write_bytes(bytes: &[u8], vector: ffi::duckdb_vector, data: *mut c_void, row: usize) {
+#[inline(always)]
+pub unsafe fn write_bytes(bytes: &[u8], vector: ffi::duckdb_vector, data: *mut c_void, row: usize) {
     let length = bytes.len();
     // SAFETY: a short value fits into the element, and DuckDB copies a long one.
     unsafe {
@@ -388,6 +390,7 @@ impl Writer {
 
     /// # Safety
     /// The vector has type `T`, and room for this row.
+    #[inline(always)]
     pub unsafe fn set<T: Output>(&mut self, row: usize, value: Option<T>) {
         // SAFETY: the mask is made writable before it is changed.
         unsafe {
@@ -422,6 +425,19 @@ pub fn add_with_state(
     callback: Callback,
     begin: ffi::duckdb_scalar_function_init_t,
 ) -> Result<(), Error> {
+    add_adjusted(connection, name, parameters, result, callback, begin, &[])
+}
+
+/// Like [`add_with_state`], with further properties.
+pub fn add_adjusted(
+    connection: &Connection,
+    name: &CStr,
+    parameters: &[fn() -> ffi::duckdb_logical_type],
+    result: fn() -> ffi::duckdb_logical_type,
+    callback: Callback,
+    begin: ffi::duckdb_scalar_function_init_t,
+    adjustments: &[Adjustment],
+) -> Result<(), Error> {
     // SAFETY: the function object and the types are created, used and destroyed here; the callback has the signature of
     // the API.
     let state = unsafe {
@@ -440,6 +456,7 @@ pub fn add_with_state(
             ffi::duckdb_scalar_function_set_init(function, begin);
             ffi::duckdb_scalar_function_set_volatile(function);
         }
+        adjustments.iter().for_each(|adjust| adjust(function));
         let state = ffi::duckdb_register_scalar_function(connection.handle(), function);
         ffi::duckdb_destroy_scalar_function(&mut function);
         state
