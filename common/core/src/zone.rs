@@ -1,7 +1,7 @@
 //! A time zone's UTC offsets and transitions according to PostgreSQL. It is sent to the engine as text, so that both
 //! use the same rules.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 /// Rules of zones repeat after 400 years, as the calendar does.
 const PERIOD: i64 = 146_097 * 86_400;
@@ -70,16 +70,21 @@ impl Zone {
         Change { before, next }
     }
 
-    /// Converts UTC to local time, both in microseconds.
-    pub fn to_local(&self, micros: i64) -> i64 {
-        let offset = match self.changes.is_empty() {
-            true => self.first,
-            false => self.around(micros.div_euclid(MICROS)).before,
-        };
-        micros.saturating_add(offset * MICROS)
+    /// Returns the offset at an instant, and a range around that instant in which it holds, all in microseconds.
+    pub fn span(&self, micros: i64) -> (i64, Range<i64>) {
+        let time = micros.div_euclid(MICROS);
+        let shift = self.shift(time);
+        let next = self.changes.partition_point(|(change, _)| *change <= time - shift);
+        let (mut from, offset) = next.checked_sub(1).map_or((i64::MIN, self.first), |last| self.changes[last]);
+        let mut until = self.changes.get(next).map_or(i64::MAX, |(change, _)| *change);
+        if let Some(end) = self.repeats_from {
+            (from, until) = (if shift > 0 { from.max(end - PERIOD) } else { from }, until.min(end));
+        }
+        let instant = |time: i64| time.saturating_add(shift).saturating_mul(MICROS);
+        (offset * MICROS, instant(from)..instant(until))
     }
 
-    /// Converts local time to UTC. A skipped time uses the offset before the transition, and an ambiguous one resolves
+    /// Converts local time to UTC, both in microseconds. A skipped time uses the offset before the transition, and an ambiguous one resolves
     /// to the later instant.
     pub fn to_utc(&self, local: i64) -> i64 {
         let seconds = local.div_euclid(MICROS);
@@ -124,6 +129,10 @@ mod tests {
         seconds * MICROS
     }
 
+    fn to_local(zone: &Zone, at: i64) -> i64 {
+        at + zone.span(at).0
+    }
+
     #[test]
     fn a_zone_is_read_as_it_was_written() {
         for zone in [berlin(), Zone::default(), Zone { repeats_from: Some(7), ..berlin() }] {
@@ -136,8 +145,8 @@ mod tests {
     #[test]
     fn a_change_counts_from_its_second_on() {
         let zone = berlin();
-        assert_eq!(zone.to_local(micros(1_743_296_400) - 1), micros(1_743_300_000) - 1);
-        assert_eq!(zone.to_local(micros(1_743_296_400)), micros(1_743_303_600));
+        assert_eq!(to_local(&zone, micros(1_743_296_400) - 1), micros(1_743_300_000) - 1);
+        assert_eq!(to_local(&zone, micros(1_743_296_400)), micros(1_743_303_600));
     }
 
     #[test]
@@ -149,11 +158,27 @@ mod tests {
     }
 
     #[test]
+    fn an_offset_holds_throughout_its_span() {
+        let repeating = Zone { repeats_from: Some(1_761_440_401), ..berlin() };
+        for zone in [Zone::default(), berlin(), repeating] {
+            for time in [0, 1_743_296_399, 1_743_296_400, 1_761_440_400, 1_761_440_401] {
+                for at in [micros(time), micros(time + 2 * PERIOD)] {
+                    let (offset, span) = zone.span(at);
+                    assert!(span.contains(&at));
+                    for edge in [span.start.max(-micros(PERIOD)), at, span.end.min(micros(9 * PERIOD)) - 1] {
+                        assert_eq!(zone.around(edge.div_euclid(MICROS)).before * MICROS, offset);
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
     fn changes_repeat() {
         let zone = Zone { repeats_from: Some(1_761_440_401), ..berlin() };
         for years in [1, 2, 7] {
             let later = years * PERIOD;
-            assert_eq!(zone.to_local(micros(1_750_000_000 + later)), micros(1_750_007_200 + later));
+            assert_eq!(to_local(&zone, micros(1_750_000_000 + later)), micros(1_750_007_200 + later));
             assert_eq!(zone.to_utc(micros(1_750_007_200 + later)), micros(1_750_000_000 + later));
             let spring = 1_743_296_400 + later;
             assert_eq!(zone.to_utc(micros(spring + 3599)), micros(spring - 1));

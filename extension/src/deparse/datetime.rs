@@ -209,28 +209,17 @@ fn timestamp_comparison(function: pg_sys::Oid) -> Option<(u32, bool)> {
 #[derive(Clone, Copy)]
 struct Unit {
     name: &'static str,
-    /// The unit is a day or longer, so the result may have a different UTC offset from the input.
-    has_days: bool,
 }
 
-const UNITS: [(&str, bool); 8] = [
-    ("second", false),
-    ("minute", false),
-    ("hour", false),
-    ("day", true),
-    ("week", true),
-    ("month", true),
-    ("quarter", true),
-    ("year", true),
-];
+const UNITS: [&str; 8] = ["second", "minute", "hour", "day", "week", "month", "quarter", "year"];
 
 impl Unit {
     fn named(name: &Expr) -> Shippable<Self> {
         let Origin::Constant(name, _) = &name.origin else {
             return not_shippable("date_trunc to a unit that is not constant");
         };
-        match UNITS.iter().find(|(unit, _)| unit.eq_ignore_ascii_case(name)) {
-            Some((name, has_days)) => Ok(Self { name, has_days: *has_days }),
+        match UNITS.into_iter().find(|unit| unit.eq_ignore_ascii_case(name)) {
+            Some(name) => Ok(Self { name }),
             None => not_shippable(format!("date_trunc to {name}")),
         }
     }
@@ -242,13 +231,8 @@ impl Unit {
     }
 
     fn truncate_in(self, zone: &TimeZone, instant: &Expr) -> Expr {
-        let local = zone.local(instant);
-        let begin = self.truncate(&local);
-        if self.has_days {
-            return zone.instant(&begin);
-        }
-        let pattern = "make_timestamptz(epoch_us({}) - epoch_us({}) + epoch_us({}))";
-        Expr::computed(Template::format(pattern, &[&instant.sql, &local.sql, &begin.sql]), ColumnType::Timestamptz)
+        let pattern = format!("coldfront_date_trunc({{}}, '{}', {{}})", self.name);
+        Expr::computed(Template::format(&pattern, &[&instant.sql, &zone.sql()]), ColumnType::Timestamptz)
     }
 }
 

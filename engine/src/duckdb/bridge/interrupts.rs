@@ -48,7 +48,12 @@ extern "C" fn cf_treatment(function: Text<'_>, is_compiled: bool, constant_bytes
     };
     let (repeated, is_regex) = (portions::repeated_argument(&function.string()), name.starts_with(b"regexp_"));
     let multiplies = is_regex || name == b"repeat" || repeated.is_some();
-    let slice_bytes = if multiplies { SMALL_SLICE_BYTES } else { SLICE_BYTES };
+    let slice_bytes = match name {
+        // Their long argument is the time zone, which they read once for each call.
+        b"coldfront_local" | b"coldfront_moment" | b"coldfront_date_trunc" => usize::MAX,
+        _ if multiplies => SMALL_SLICE_BYTES,
+        _ => SLICE_BYTES,
+    };
     Treatment { matcher, slice_bytes, repeated: repeated.unwrap_or(0), has_references: is_regex }
 }
 

@@ -6,6 +6,7 @@ use coldfront_core::{epoch::EPOCH_MICROS, zone::Zone};
 use libduckdb_sys as ffi;
 
 use super::{
+    bucket::{Bucket, Unit},
     checked,
     scalar::{self, Column, SqlType, Timestamp, Timestamptz, Writer, function},
     unsupported,
@@ -18,44 +19,88 @@ thread_local! {
 }
 
 pub(super) fn register(c: &Connection) -> Result<(), Error> {
-    let zone = <&str>::logical;
-    scalar::add(c, c"coldfront_local", &[Timestamptz::logical, zone], Timestamp::logical, convert::<true>)?;
-    scalar::add(c, c"coldfront_moment", &[Timestamp::logical, zone], Timestamptz::logical, convert::<false>)?;
+    let text = <&str>::logical;
+    scalar::add(c, c"coldfront_local", &[Timestamptz::logical, text], Timestamp::logical, local)?;
+    scalar::add(c, c"coldfront_moment", &[Timestamp::logical, text], Timestamptz::logical, moment)?;
+    scalar::add(c, c"coldfront_date_trunc", &[Timestamptz::logical, text, text], Timestamptz::logical, truncate)?;
     function!(c, c"coldfront_to_timestamp", |seconds: f64| -> Timestamptz { from_seconds(seconds) });
     function!(c, c"coldfront_date_bin", |stride: i64, micros: i64, origin: i64| -> i64 { bin(stride, micros, origin) });
     function!(c, c"coldfront_in_range", |micros: i64| -> i64 { in_range(Some(micros)) });
     Ok(())
 }
 
-/// Converts between UTC and local time. The zone is constant and long, so it is examined once for all rows.
-unsafe extern "C" fn convert<const TO_LOCAL: bool>(
+/// Maps the times in the first argument. The last one is a time zone, which is constant and long, so it is examined once
+/// for all rows. `begin` gets the second argument, which is constant too, and returns the mapping.
+///
+/// # Safety
+/// The handles are those of a running callback with such arguments, whose result is a time.
+#[inline]
+unsafe fn in_zone<F: FnMut(&Zone, i64) -> i64>(
     info: ffi::duckdb_function_info,
     input: ffi::duckdb_data_chunk,
     output: ffi::duckdb_vector,
+    begin: impl FnOnce(&str) -> Result<F, String>,
 ) {
-    // SAFETY: DuckDB passes handles that are valid during the callback, and flat vectors of the registered types. Both
-    // kinds of timestamp are 64-bit integers.
+    // SAFETY: DuckDB passes flat vectors of the registered types. Both kinds of timestamp are 64-bit integers.
     unsafe {
         scalar::guarded(info, || {
             let rows = ffi::duckdb_data_chunk_get_size(input) as usize;
             if rows == 0 {
                 return Ok(());
             }
-            let times = Column::<i64>::new(ffi::duckdb_data_chunk_get_vector(input, 0));
-            let text = Column::<&str>::new(ffi::duckdb_data_chunk_get_vector(input, 1)).get(0).unwrap_or_default();
-            let mut out = Writer::new(output);
+            let constant =
+                |at| Column::<&str>::new(ffi::duckdb_data_chunk_get_vector(input, at)).get(0).unwrap_or_default();
+            let (mut convert, text) =
+                (begin(constant(1))?, constant(ffi::duckdb_data_chunk_get_column_count(input) - 1));
+            let (times, mut out) =
+                (Column::<i64>::new(ffi::duckdb_data_chunk_get_vector(input, 0)), Writer::new(output));
             LAST.with_borrow_mut(|(known, zone)| {
                 if known != text {
                     *zone = Zone::parse(text).ok_or("invalid time zone data")?;
                     text.clone_into(known);
                 }
                 for row in 0..rows {
-                    out.set(row, times.get(row).map(|at| if TO_LOCAL { zone.to_local(at) } else { zone.to_utc(at) }));
+                    out.set(row, times.get(row).map(|at| convert(zone, at)));
                 }
                 Ok(())
             })
         })
     }
+}
+
+/// Converts UTC to local time. Files are usually in the order of time, so the last offset is tried first.
+unsafe extern "C" fn local(info: ffi::duckdb_function_info, input: ffi::duckdb_data_chunk, out: ffi::duckdb_vector) {
+    let (mut offset, mut span) = (0, 0..0);
+    let convert = move |zone: &Zone, at: i64| {
+        if !span.contains(&at) {
+            (offset, span) = zone.span(at);
+        }
+        at.saturating_add(offset)
+    };
+    // SAFETY: this is the callback of a function with such arguments.
+    unsafe { in_zone(info, input, out, |_| Ok(convert)) }
+}
+
+/// Converts local time to UTC.
+unsafe extern "C" fn moment(info: ffi::duckdb_function_info, input: ffi::duckdb_data_chunk, out: ffi::duckdb_vector) {
+    // SAFETY: this is the callback of a function with such arguments.
+    unsafe { in_zone(info, input, out, |_| Ok(Zone::to_utc)) }
+}
+
+/// Truncates an instant to a unit, which is constant. The last bucket is tried first.
+unsafe extern "C" fn truncate(info: ffi::duckdb_function_info, input: ffi::duckdb_data_chunk, out: ffi::duckdb_vector) {
+    let begin = |unit: &str| {
+        let Some(unit) = Unit::named(unit) else { return unsupported("this unit of date_trunc") };
+        let mut last = Bucket::default();
+        Ok(move |zone: &Zone, at: i64| {
+            if !last.instants.contains(&at) {
+                last = Bucket::around(at, unit, zone);
+            }
+            last.start
+        })
+    };
+    // SAFETY: this is the callback of a function with such arguments.
+    unsafe { in_zone(info, input, out, begin) }
 }
 
 /// PostgreSQL moves the value to its own epoch before it rounds to microseconds.
