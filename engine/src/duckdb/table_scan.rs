@@ -1,7 +1,9 @@
 //! The interface of the table function `coldfront_scan`, which reads the Parquet files that a [`TableScan`] chooses.
 
+use std::any::Any;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use coldfront_core::conversion::Conversion;
@@ -96,6 +98,49 @@ pub enum Target {
 /// An aggregate function of DuckDB, and the position of the column that is its argument.
 pub type Aggregate<'a> = (&'a str, Option<usize>);
 
+/// What lies between some scans and the operator that fetches their deferred columns.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct Reduction {
+    /// The most rows that remain, or zero if there are only filters.
+    pub limit: u64,
+    pub is_sorted: bool,
+    /// Some filter is applied outside the scan.
+    pub has_filter: bool,
+}
+
+/// A column whose values nothing needs before that operator.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct DeferredColumn {
+    pub column: usize,
+    /// The position among the outputs of the operator.
+    pub output: usize,
+    /// The output is the text of a UUID or of a list.
+    pub is_text: bool,
+}
+
+/// A value other than NULL, in DuckDB's physical representation. A decimal has 16 bytes, and each element of a list is a
+/// float followed by 32 bits that say whether it is NULL.
+pub struct FetchedValue {
+    pub output: usize,
+    pub row: usize,
+    pub buffer: usize,
+    pub bytes: Range<usize>,
+}
+
+pub struct Fetched {
+    pub rows: usize,
+    pub buffers: Vec<Vec<u8>>,
+    pub values: Vec<FetchedValue>,
+}
+
+/// The values that some scans have left out.
+pub trait Deferral: Any + Send + Sync {
+    /// Returns those of the first rows, and at least of one. The place of a row that lacks nothing is zero.
+    fn fetch(&self, caller: Caller<'_>, places: &[u64]) -> Result<Fetched, String>;
+}
+
 /// One state of a table.
 pub trait TableScan: Send + Sync {
     fn columns(&self) -> &[Column];
@@ -109,6 +154,9 @@ pub trait TableScan: Send + Sync {
         filters: Vec<(Target, Filter)>,
         aggregates: &[Aggregate<'_>],
     ) -> Result<Option<Vec<Option<Scalar>>>, String>;
+    fn can_defer(&self, column: DeferredColumn, reduction: Reduction) -> bool;
+    /// Returns a new deferral, which other scans of the query may share.
+    fn deferral(&self, reduction: Reduction) -> Arc<dyn Deferral>;
     /// Starts one execution. The filters include those that DuckDB derived from the other side of a join.
     fn start(
         self: Arc<Self>,
@@ -124,6 +172,8 @@ pub trait FileCursor: Send {
     /// Leaves out a column that is needed only for its filter, if all rows are known to pass that filter. Returns whether
     /// it did. This must be called before the first file is requested.
     fn omit_filter_column(&mut self, column: usize) -> bool;
+    /// Allows the files to leave out some columns. This too must be called before the first file is requested.
+    fn defer(&mut self, deferral: Arc<dyn Deferral>, columns: &[DeferredColumn]);
     fn next(&mut self, caller: Caller<'_>, boundaries: &[Option<Scalar>]) -> Result<Option<Arc<dyn ScanFile>>, String>;
 }
 
@@ -135,6 +185,10 @@ pub trait ScanFile: FileReader {
     fn stored_id(&self, field_id: i32) -> i32;
     /// Returns what gives the stored values of such a column its type, unless a cast does.
     fn conversions(&self, field_id: i32) -> Vec<Conversion>;
+    /// Returns whether a column is left to the scan's [`Deferral`].
+    fn defers(&self, field_id: i32) -> bool;
+    /// Returns the place by which that knows the first row, if any column is. The other rows follow it.
+    fn first_place(&self) -> Option<u64>;
     /// Returns the positions of the rows to skip.
     fn skipped_rows(&self) -> Option<&RoaringTreemap>;
     /// Returns how many rows at the end of a row group must be left to later chunks than the one that begins at `first`,

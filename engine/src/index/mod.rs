@@ -35,7 +35,7 @@
 //! | `prewarm`, `filters`, `merge`, `reread` | filling the cache of pages; writing bare filters; merging runs, also abridged ones |
 //! | `target` | an index in one state of its table |
 //! | `store`, `registry`, `jobs` | the disk limit; the runs of each table; background threads |
-//! | `source` | the files, rows and keys of a table |
+//! | `source` | the files, rows and keys of a table, and the values that scans defer |
 //! | `files` | the format of local files |
 
 mod abridged;
@@ -62,6 +62,7 @@ mod upkeep;
 mod verify;
 
 pub use seek::Lookup;
+pub use source::deferred::DeferredReader;
 pub use source::state::{State, Version};
 pub use store::{Store, directory_in_cache, discard};
 pub use target::Owner;

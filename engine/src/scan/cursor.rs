@@ -1,5 +1,6 @@
 //! One execution of a scan: orders the files, opens them ahead of DuckDB, and prunes each one again when its turn comes.
 
+use std::any::Any;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,12 +12,14 @@ use coldfront_lake::{LakeError, Result};
 use tokio::task::JoinHandle;
 
 use super::data_file::DataFile;
+use super::deferral::Candidates;
+use super::fetcher::{Column, Fetcher};
 use super::file::OpenFile;
 use super::pruning::{Boundaries, Predicates, comparable_field};
 use super::read_ahead::ReadAhead;
 use super::{REQUESTS_MAX, Scan};
 use crate::duckdb::file_system::Caller;
-use crate::duckdb::table_scan::{FileCursor, Scalar, ScanFile};
+use crate::duckdb::table_scan::{Deferral, DeferredColumn, FileCursor, Scalar, ScanFile};
 use crate::storage;
 
 /// A top-N usually ends within this many files, so no more are opened until they have been read.
@@ -33,7 +36,9 @@ pub struct Execution {
     /// The columns that DuckDB reads.
     pub field_ids: Vec<i32>,
     pub file_count: usize,
-    pub read_ahead: ReadAhead,
+    pub read_ahead: Arc<ReadAhead>,
+    /// Those of the columns that a file may defer.
+    pub candidates: Option<Candidates>,
 }
 
 /// A file in the window. A local file has no task, because it is opened when it is needed.
@@ -81,8 +86,9 @@ impl Cursor {
             }
         }
         let threads = files.iter().take(expected).map(|file| 1 + file.rows / THREAD_ROWS).sum();
-        let read_ahead = ReadAhead::new(&scan.io.objects);
-        let execution = Arc::new(Execution { scan, predicates, field_ids, file_count: files.len(), read_ahead });
+        let read_ahead = Arc::new(ReadAhead::new(&scan.io.objects));
+        let file_count = files.len();
+        let execution = Arc::new(Execution { scan, predicates, field_ids, file_count, read_ahead, candidates: None });
         let waiting = files.into_iter().enumerate().collect();
         let is_top_n = top_n.is_some();
         Self { execution, waiting, window: VecDeque::new(), opened: 0, is_top_n, is_metered, threads, error: None }
@@ -181,6 +187,22 @@ impl FileCursor for Cursor {
             execution.field_ids.retain(|id| *id != omitted);
         }
         all_rows_pass
+    }
+
+    fn defer(&mut self, deferral: Arc<dyn Deferral>, columns: &[DeferredColumn]) {
+        let Some(execution) = Arc::get_mut(&mut self.execution) else { return };
+        let deferral: Arc<dyn Any + Send + Sync> = deferral;
+        let (Ok(fetcher), Some(reader)) = (deferral.downcast::<Fetcher>(), execution.scan.page_reader.clone()) else {
+            return;
+        };
+        let schema = execution.scan.metadata.full_schema();
+        let describe = |&DeferredColumn { column, output, is_text }: &DeferredColumn| {
+            let field = &schema.as_struct().fields()[column];
+            Column { field_id: field.id, output, is_text, is_list: field.field_type.is_nested() }
+        };
+        let columns = columns.iter().map(describe).collect();
+        let rows = self.waiting.iter().map(|(_, file)| file.rows).sum();
+        execution.candidates = Some(Candidates { fetcher, reader, columns, rows });
     }
 
     fn next(&mut self, caller: Caller<'_>, boundaries: Boundaries<'_>) -> Result<Option<Arc<dyn ScanFile>>, String> {

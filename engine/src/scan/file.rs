@@ -18,6 +18,8 @@ use roaring::RoaringTreemap;
 
 use super::cursor::Execution;
 use super::data_file::DataFile;
+use super::deferral::{self, Passing};
+use super::fetcher::Source;
 use super::pruning::{self, Predicate};
 use super::statistics::ColumnStatistics;
 use super::steps::{self, Steps};
@@ -44,6 +46,8 @@ pub struct OpenFile {
     pub needed_rows: u64,
     /// The row groups whose rows are too large for full chunks.
     steps: BTreeMap<usize, Steps>,
+    /// The place of the first row and the deferred fields, if there are any.
+    deferred: Option<(u64, Vec<i32>)>,
 }
 
 impl OpenFile {
@@ -61,8 +65,9 @@ impl OpenFile {
         }
         let object = Arc::new(execution.scan.io.object(file.url.clone()));
         let (footer, skipped) = try_join(object.footer(file.size), execution.scan.deleted_rows(&file)).await?;
-        let (progress, needed_rows, steps) = Default::default();
-        let mut opened = Self { execution, position, file, object, footer, skipped, progress, needed_rows, steps };
+        let (progress, needed_rows, steps, deferred) = Default::default();
+        let mut opened =
+            Self { execution, position, file, object, footer, skipped, progress, needed_rows, steps, deferred };
         opened.plan_row_groups().await?;
         let is_empty = opened.skipped.as_ref().is_some_and(|skipped| opened.file.live_rows(skipped) == 0);
         Ok((!is_empty).then_some(opened))
@@ -102,19 +107,54 @@ impl OpenFile {
         }
 
         self.needed_rows = groups.iter().map(|(_, group)| group.rows.end - group.rows.start).sum();
-        let read: Vec<i32> = execution.field_ids.iter().map(|id| self.stored_id(*id)).collect();
+        let deferred = self.defer(&groups, &predicates).await;
+        let read: Vec<i32> =
+            execution.field_ids.iter().filter(|id| !self.defers(**id)).map(|id| self.stored_id(*id)).collect();
         let leaves = Vec::from_iter((0..ids.len()).filter(|leaf| ids[*leaf].is_some_and(|id| read.contains(&id))));
         for (at, group) in &groups {
             let steps = self.plan_steps(group, &leaves).await?;
             self.steps.extend(steps.map(|steps| (*at, steps)));
         }
-        let needed = |group: &RowGroup| leaves.iter().map(|leaf| group.chunks[*leaf].bytes.clone()).collect();
-        execution.read_ahead.add(
-            self.position,
-            &self.object,
-            groups.into_iter().map(|(at, group)| (at, needed(group))),
-        );
+        let chunks =
+            |group: &RowGroup, leaves: &[usize]| leaves.iter().map(|leaf| group.chunks[*leaf].bytes.clone()).collect();
+        let needed = groups.into_iter().map(|(at, group)| (at, chunks(group, &leaves), chunks(group, &deferred)));
+        execution.read_ahead.add(self.position, &self.object, needed);
         Ok(())
+    }
+
+    /// Leaves some columns to the scan's fetcher if that is likely to save work, and returns their leaves.
+    async fn defer(&mut self, groups: &[(usize, &RowGroup)], predicates: &[(&Predicate, usize)]) -> Vec<usize> {
+        let execution = self.execution.clone();
+        let Some(candidates) = execution.candidates.as_ref().filter(|_| self.footer.is_own) else { return Vec::new() };
+        let (io, passing) = (&execution.scan.io, self.passing(groups, predicates));
+        let leaf_of = |id: i32| {
+            let leaf = self.footer.columns.iter().position(|(stored, _)| *stored == Some(id));
+            leaf.filter(|_| self.stored_id(id) == id)
+        };
+        let chosen = candidates.choose(io, &self.file, groups, passing, leaf_of).await;
+        let (columns, mut leaves): (Vec<_>, Vec<_>) = chosen.into_iter().unzip();
+        if !columns.is_empty() {
+            let ids = columns.iter().map(|column| column.field_id).collect();
+            let (file, object, reader) = (self.file.clone(), self.object.clone(), candidates.reader.clone());
+            let read_ahead = Arc::downgrade(&execution.read_ahead);
+            let source = Source { io: io.clone(), file, object, reader, read_ahead, columns };
+            self.deferred = Some((candidates.fetcher.add(source, &self.footer.row_groups, &leaves), ids));
+        }
+        leaves.sort_unstable();
+        leaves
+    }
+
+    fn passing(&self, groups: &[(usize, &RowGroup)], predicates: &[(&Predicate, usize)]) -> Passing {
+        let is_selective = |(predicate, leaf): &(&Predicate, usize)| {
+            groups.iter().all(|(_, group)| deferral::is_selective(predicate, &group.chunks[*leaf]))
+        };
+        if self.execution.predicates.all_match(&self.file.statistics) {
+            Passing::All
+        } else if predicates.iter().any(is_selective) {
+            Passing::Few
+        } else {
+            Passing::Unknown
+        }
     }
 
     async fn plan_steps(&self, group: &RowGroup, leaves: &[usize]) -> Result<Option<Steps>> {
@@ -226,6 +266,14 @@ impl ScanFile for OpenFile {
 
     fn conversions(&self, field_id: i32) -> Vec<Conversion> {
         conversions::steps(&self.execution.scan.metadata, field_id, self.stored_id(field_id))
+    }
+
+    fn defers(&self, field_id: i32) -> bool {
+        self.deferred.as_ref().is_some_and(|(_, ids)| ids.contains(&field_id))
+    }
+
+    fn first_place(&self) -> Option<u64> {
+        self.deferred.as_ref().map(|(place, _)| *place)
     }
 
     fn skipped_rows(&self) -> Option<&RoaringTreemap> {

@@ -9,8 +9,10 @@ mod aliases;
 pub mod changed_times;
 mod cursor;
 mod data_file;
+mod deferral;
 mod delete_files;
 mod deletes;
+pub mod fetcher;
 mod file;
 mod manifest;
 mod prewarm;
@@ -40,7 +42,10 @@ use tokio::sync::OnceCell;
 use crate::admission::Meter;
 use crate::cache::Key;
 use crate::duckdb::file_system::Caller;
-use crate::duckdb::table_scan::{Aggregate, Column, FileCursor, Filter, RegisteredScan, Scalar, TableScan, Target};
+use crate::duckdb::table_scan::{
+    Aggregate, Column, Deferral, DeferredColumn, FileCursor, Filter, Reduction, RegisteredScan, Scalar, TableScan,
+    Target,
+};
 use crate::error::{self, failure};
 use crate::storage::{Counters, Footer, Objects, TableIo};
 use aliases::Aliases;
@@ -49,6 +54,7 @@ pub use data_file::DataFile;
 use delete_files::DeleteIndex;
 pub use deletes::LiveRows;
 use deletes::SharedGroup;
+use fetcher::{Fetcher, PageReader};
 use manifest::{DataFiles, DataManifest};
 pub use probe::{Probe, read_centroids};
 use pruning::Predicates;
@@ -83,6 +89,8 @@ pub struct Scan {
     pub sample: Option<Sample>,
     /// If this is set, the scan reports the rows that it is about to read, and may be told to stop.
     pub meter: Option<Arc<Meter>>,
+    /// If this is set, the scan may leave columns to it, which it reads only for the rows that pass a limit or a filter.
+    pub page_reader: Option<Arc<dyn PageReader>>,
     /// The columns as DuckDB sees them. Their names depend on all tables of the query, so [`rewrite`] sets them last.
     columns: OnceLock<Vec<Column>>,
     field_ids: OnceLock<FieldIds>,
@@ -171,6 +179,7 @@ impl Scan {
             probe: None,
             sample: None,
             meter: None,
+            page_reader: None,
             field_ids: OnceLock::new(),
             delete_index: OnceCell::new(),
             delete_groups: Mutex::default(),
@@ -258,6 +267,19 @@ impl TableScan for Scan {
             return Ok(None);
         }
         self.io.objects.wait_for(caller, self.aggregate_metadata(&predicates, aggregates))
+    }
+
+    fn can_defer(&self, DeferredColumn { column, is_text, .. }: DeferredColumn, reduction: Reduction) -> bool {
+        let schema = self.metadata.full_schema();
+        let kind = &schema.as_struct().fields()[column].field_type;
+        // A sample has few row groups, and needs most of their pages.
+        self.page_reader.is_some()
+            && self.sample.is_none()
+            && deferral::is_candidate(kind, is_text, reduction, self.estimated_rows())
+    }
+
+    fn deferral(&self, reduction: Reduction) -> Arc<dyn Deferral> {
+        Arc::new(Fetcher::new(self.io.objects.clone(), reduction))
     }
 
     fn start(

@@ -13,6 +13,7 @@ use super::row_ids;
 use super::scopes::Transaction;
 use crate::admission::Meter;
 use crate::duckdb::{self, ResultStream};
+use crate::index::DeferredReader;
 use crate::input::SessionInputs;
 use crate::instance::SessionConnection;
 use crate::request::Request;
@@ -100,8 +101,10 @@ impl Transaction {
 
     fn scan(&mut self, request: &Request, inputs: &SessionInputs, used: &TableUse) -> Result<Scan, Failure> {
         let metadata = self.table_metadata(request, &used.table)?;
+        let reader = Arc::new(DeferredReader::new(metadata.clone()));
         let mut scan =
             Scan::open(&self.connection.instance.objects, metadata, used.snapshot, &|| request.is_cancelled())?;
+        scan.page_reader = Some(reader);
         let mut rows = Positions::new();
         used.tombstones.iter().try_for_each(|input| row_ids::add_input(&mut rows, inputs, *input))?;
         scan.tombstones = rows.into_iter().map(|(file, rows)| (file, Arc::new(rows))).collect();

@@ -12,9 +12,9 @@ use super::{Call, Output, Text, slice};
 use crate::duckdb::Error;
 use crate::duckdb::table_scan::{Comparison, FileCursor, Filter, RegisteredScan, Scalar, ScanFile, TableScan, Target};
 
-type Scan = Arc<dyn TableScan>;
-type Cursor = Box<dyn FileCursor>;
-type File = Arc<dyn ScanFile>;
+pub(super) type Scan = Arc<dyn TableScan>;
+pub(super) type Cursor = Box<dyn FileCursor>;
+pub(super) type File = Arc<dyn ScanFile>;
 
 struct Conversions(Vec<Conversion>);
 

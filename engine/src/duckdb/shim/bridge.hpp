@@ -56,6 +56,27 @@ struct Aggregate {
 	Scalar result;
 };
 
+// What lies between some scans and the operator that fetches their deferred columns.
+struct Reduction {
+	// This is zero if there are only filters.
+	idx_t limit;
+	bool is_sorted;
+	// Some filter is applied outside the scan.
+	bool has_filter;
+};
+
+struct DeferredColumn {
+	column_t column;
+	idx_t output;
+	bool is_text;
+};
+
+struct FetchedValue {
+	idx_t output;
+	idx_t row;
+	Text bytes;
+};
+
 // Identifies the statement on whose behalf Rust is called, and receives Rust's error.
 struct Call {
 	const atomic<bool> *interrupted;
@@ -78,6 +99,8 @@ struct RustScan;
 struct RustCursor;
 struct RustFile;
 struct RustConversions;
+struct RustDeferral;
+struct RustFetched;
 struct RustCollator;
 
 extern "C" {
@@ -120,6 +143,17 @@ void cf_file_explain(Call *, const RustFile *, Text error);
 void cf_file_free(RustFile *);
 void cf_conversions_apply(const RustConversions *, Text value, string *converted);
 void cf_conversions_free(RustConversions *);
+
+bool cf_scan_can_defer(const RustScan *, DeferredColumn, Reduction);
+RustDeferral *cf_scan_deferral(const RustScan *, Reduction);
+void cf_cursor_defer(RustCursor *, const RustDeferral *, const DeferredColumn *, size_t);
+idx_t cf_file_first_place(const RustFile *);
+bool cf_file_defers(const RustFile *, int32_t field_id);
+RustFetched *cf_deferral_fetch(Call *, const RustDeferral *, const uint64_t *places, size_t);
+void cf_deferral_free(RustDeferral *);
+size_t cf_fetched_rows(const RustFetched *);
+bool cf_fetched_value(const RustFetched *, size_t number, FetchedValue *);
+void cf_fetched_free(RustFetched *);
 
 bool cf_allocating(idx_t bytes);
 void cf_freed(idx_t bytes);

@@ -321,7 +321,7 @@ inline void LimitChunksOfQuery(unique_ptr<LogicalOperator> &plan) {
 	using Type = LogicalOperatorType;
 	static const set<Type> queries {Type::LOGICAL_PROJECTION, Type::LOGICAL_ORDER_BY, Type::LOGICAL_TOP_N,
 	                                Type::LOGICAL_LIMIT,      Type::LOGICAL_DISTINCT, Type::LOGICAL_UNION,
-	                                Type::LOGICAL_INTERSECT,  Type::LOGICAL_EXCEPT};
+	                                Type::LOGICAL_INTERSECT,  Type::LOGICAL_EXCEPT,   Type::LOGICAL_EXTENSION_OPERATOR};
 	auto top = plan.get();
 	while (top->type == Type::LOGICAL_MATERIALIZED_CTE) {
 		top = top->children[1].get();

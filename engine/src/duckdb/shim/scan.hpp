@@ -16,6 +16,8 @@
 namespace coldfront {
 
 constexpr const char *SCAN_FUNCTION = "coldfront_scan";
+// A virtual column that only deferral.hpp can add. It has the place of a row with deferred values, and is NULL otherwise.
+constexpr column_t PLACE_COLUMN = MultiFileReader::COLUMN_IDENTIFIER_FILENAME + 100;
 
 // Files are chosen one at a time while the scan runs, so they cannot be counted or listed in advance.
 struct LazyList : MultiFileList {
@@ -78,7 +80,20 @@ struct RunningList : LazyList {
 // A scan in a plan.
 struct BoundList : LazyList {
 	std::shared_ptr<RustScan> scan;
+	std::shared_ptr<RustDeferral> deferral;
+	vector<DeferredColumn> deferred;
 
+	// Offers an execution the deferred columns that have not gained a filter from a join.
+	void Defer(const TableFunctionInitInput &input, RunningList &list) const {
+		vector<DeferredColumn> columns;
+		std::copy_if(deferred.begin(), deferred.end(), std::back_inserter(columns), [&](auto &candidate) {
+			auto is_on_it = [&](auto &filter) { return input.column_ids[filter.first] == candidate.column; };
+			return std::none_of(input.filters->filters.begin(), input.filters->filters.end(), is_on_it);
+		});
+		if (!columns.empty()) {
+			cf_cursor_defer(list.cursor.get(), deferral.get(), columns.data(), columns.size());
+		}
+	}
 	static const RustScan *ScanOf(const MultiFileBindData &bind_data) {
 		return bind_data.file_list->Cast<BoundList>().scan.get();
 	}
@@ -195,16 +210,47 @@ struct TableReader : MultiFileReader {
 			}
 		}
 		auto cast = UseFormerFields(file.get(), *data.reader, read, wanted);
-		auto result = MultiFileReader::InitializeReader(data, bind_data, read, wanted, &adjusted, context, state);
+		auto stored = OmitDeferred(file.get(), data, columns, wanted);
+		auto result = MultiFileReader::InitializeReader(data, bind_data, read, stored, &adjusted, context, state);
 		if (result == ReaderInitializeType::INITIALIZED) {
-			for (auto [position, stored] : cast) {
-				CorrectConversion(data, position, stored);
+			for (auto [position, former] : cast) {
+				CorrectConversion(data, position, former);
 			}
 			for (idx_t position = 0; position < data.expressions.size(); position++) {
 				data.expressions[position] = conversions.Apply(position, std::move(data.expressions[position]));
+				if (stored[position].GetPrimaryIndex() != wanted[position].GetPrimaryIndex()) {
+					data.expressions[position] = ToPlace(file.get(), std::move(data.expressions[position]));
+				}
 			}
 		}
 		return result;
+	}
+
+	// Makes the deferred columns of a file NULL. Returns the wanted columns, with the row numbers instead of the places.
+	static vector<ColumnIndex> OmitDeferred(const RustFile *file, MultiFileReaderData &data,
+	                                        const vector<MultiFileColumnDefinition> &columns, vector<ColumnIndex> wanted) {
+		for (idx_t position = 0; position < wanted.size(); position++) {
+			auto column = wanted[position].GetPrimaryIndex();
+			if (column == PLACE_COLUMN && cf_file_first_place(file)) {
+				wanted[position] = ColumnIndex(COLUMN_IDENTIFIER_FILE_ROW_NUMBER);
+			} else if (column == PLACE_COLUMN) {
+				data.constant_map.Add(MultiFileGlobalIndex(position), Value(LogicalType::BIGINT));
+			} else if (!IsVirtualColumn(column) && cf_file_defers(file, columns[column].GetIdentifierFieldId())) {
+				data.constant_map.Add(MultiFileGlobalIndex(position), Value(columns[column].type));
+			}
+		}
+		return wanted;
+	}
+
+	static unique_ptr<Expression> ToPlace(const RustFile *file, unique_ptr<Expression> row_number) {
+		auto add = [first = int64_t(cf_file_first_place(file))](DataChunk &input, ExpressionState &, Vector &output) {
+			UnaryExecutor::Execute<int64_t, int64_t>(input.data[0], output, input.size(),
+			                                         [&](int64_t row) { return first + row; });
+		};
+		ScalarFunction function("coldfront_place", {LogicalType::BIGINT}, LogicalType::BIGINT, add);
+		vector<unique_ptr<Expression>> arguments;
+		arguments.push_back(std::move(row_number));
+		return make_uniq<BoundFunctionExpression>(LogicalType::BIGINT, function, std::move(arguments), nullptr);
 	}
 
 	// Gives field IDs to the columns that have none in the file.
@@ -275,6 +321,7 @@ inline TableFunction ScanFunction(TableFunction function) {
 		state.filters = input.filters;
 		auto &list = state.file_list.Cast<RunningList>();
 		list.OmitFilterColumns(input);
+		input.bind_data->Cast<MultiFileBindData>().file_list->Cast<BoundList>().Defer(filtered, list);
 		auto useful = cf_cursor_threads(list.cursor.get());
 		state.max_threads = MinValue(state.max_threads, useful);
 		return result;

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use bytes::Bytes;
 use coldfront_lake::parquet::direct;
@@ -62,6 +63,8 @@ pub struct OpenFile<'a> {
     pub large_page_bytes: AtomicU64,
     pub footer: Arc<Footer>,
     structure: Arc<Structure>,
+    /// Whether fetches add all pages that they unpack to the cache, or only those that the following rows may need.
+    pub(super) caches_pages: bool,
     /// The caller can wait for the store and for long reads.
     may_wait: bool,
 }
@@ -123,14 +126,23 @@ impl<'a> OpenFile<'a> {
         let footer = object.footer_alone(file.size).await?;
         let load = Structure::load(file, &object, &footer);
         let structure = io.objects.cache.get_or_parse(object.structure_key(), load).await?;
-        Ok(Self { io, file, object, large_page_bytes: 0.into(), footer, structure, may_wait: true })
+        Ok(Self { io, file, object, large_page_bytes: 0.into(), footer, structure, caches_pages: true, may_wait: true })
     }
 
     /// Opens a file whose footer is cached, for a caller that cannot wait. Any slow read then fails with [`Error::Slow`].
     pub fn cached(io: &'a TableIo, file: &'a DataFile) -> Option<Self> {
         let (object, cache) = (io.object(file.url.clone()), &io.objects.cache);
         let (footer, structure) = (cache.parsed(object.key)?, cache.parsed(object.structure_key())?);
-        Some(Self { io, file, object, large_page_bytes: 0.into(), footer, structure, may_wait: false })
+        Some(Self {
+            io,
+            file,
+            object,
+            large_page_bytes: 0.into(),
+            footer,
+            structure,
+            caches_pages: true,
+            may_wait: false,
+        })
     }
 
     pub(super) async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
@@ -221,6 +233,19 @@ impl<'a> OpenFile<'a> {
         );
         let stored = self.structure.own_schema.as_ref()?.fields().get(root)?.data_type();
         direct::Column::of(chunk).zip(Conversion::between(stored, chunk.column_type(), field.kind()))
+    }
+
+    /// Whether any row of a field can be fetched from its own page, and is certain not to be declined.
+    pub(super) fn has_single_rows(&self, field: &Field) -> bool {
+        let Some((leaf, schema)) = self.only_leaf(field).zip(self.structure.own_schema.as_ref()) else { return false };
+        let mut groups = 0..self.footer.row_groups.len();
+        let root = self.metadata().file_metadata().schema_descr().get_column_root_idx(leaf);
+        let converts = |stored: Schema| Cells::new(&RecordBatch::new_empty(Arc::new(stored)), field).is_some();
+        groups.clone().all(|group| self.offset_index(group, leaf).is_some())
+            && match field.kind().is_nested() {
+                true => schema.project(&[root]).is_ok_and(converts),
+                false => groups.all(|group| self.direct_column(group, field).is_some()),
+            }
     }
 
     /// Returns the decoded size of some columns of a row group.

@@ -85,6 +85,10 @@ impl Decoded {
     pub fn columns(&self) -> Vec<Values<'_>> {
         self.columns.iter().map(|column| Values(column)).collect()
     }
+
+    pub fn into_columns(self) -> Vec<Vec<u8>> {
+        self.columns
+    }
 }
 
 /// The pages that have some rows of one row group.
@@ -297,7 +301,7 @@ impl ReadPages<'_> {
         }
     }
 
-    fn unpack(&self, column: &Column, source: &Source, is_dictionary: bool) -> Result<Arc<Page>> {
+    fn unpack(&self, column: &Column, source: &Source, is_dictionary: bool, is_last: bool) -> Result<Arc<Page>> {
         let at = match source {
             Source::Cached(page) => return Ok(page.clone()),
             Source::Read(at) => *at,
@@ -305,7 +309,9 @@ impl ReadPages<'_> {
         let page = Arc::new(column.unpack(&self.read[at]).map_err(|cause| declined(self.file.file, cause))?);
         let bytes = page.memory_bytes();
         self.note_unpacked(bytes, bytes > LARGE_PAGE_BYTES && !is_dictionary);
-        self.file.io.objects.cache.add_unpacked(self.file.page_key(self.wanted[at].start), page.clone(), bytes);
+        if self.file.caches_pages || is_dictionary || is_last {
+            self.file.io.objects.cache.add_unpacked(self.file.page_key(self.wanted[at].start), page.clone(), bytes);
+        }
         Ok(page)
     }
 
@@ -318,10 +324,10 @@ impl ReadPages<'_> {
         values: &mut Vec<u8>,
         room: &Room,
     ) -> Result<()> {
-        let dictionary = dictionary.map(|source| self.unpack(column, source, true)).transpose()?;
+        let dictionary = dictionary.map(|source| self.unpack(column, source, true, false)).transpose()?;
         let mut places = self.rows.iter();
-        for part in parts {
-            let page = self.unpack(column, &part.source, false)?;
+        for (at, part) in parts.iter().enumerate() {
+            let page = self.unpack(column, &part.source, false, at + 1 == parts.len())?;
             if page.rows() as u64 != part.rows.end - part.rows.start {
                 return Err(declined(self.file.file, "a page does not match the offset index"));
             }
