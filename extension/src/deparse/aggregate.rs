@@ -388,8 +388,8 @@ fn bigint_sum_of_squares(call: &Call, input: &Expr) -> Template {
 /// Returns a sum whose result type in PostgreSQL is `numeric`.
 fn sum(call: &Call, input: &Expr) -> Expr {
     let decimals = match &input.decimals {
-        Decimals::Written { text, .. } => {
-            return Expr::packed(call.render("coldfront_total", text), number::stays_close(input));
+        Decimals::Packed { exact, .. } => {
+            return Expr::packed(call.render("coldfront_total", exact), number::stays_close(input));
         }
         Decimals::ByRow(_) if call.clauses.over.is_some() => Decimals::Unknown,
         // An additional FILTER would slow down the whole aggregation.

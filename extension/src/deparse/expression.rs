@@ -71,10 +71,10 @@ pub enum Decimals {
     Fixed,
     /// The scale varies by row, and this integer expression computes it.
     ByRow(Template),
-    /// The value may have more digits than the engine's decimals, so `text` computes it exactly, as a *packed number*. That
+    /// The value may have more digits than the engine's decimals, so `exact` computes it exactly, as a *packed number*. That
     /// is a blob with the digits and the scale, which only the engine's own functions understand.
-    Written {
-        text: Template,
+    Packed {
+        exact: Template,
         /// The engine's decimal approximation is precise enough for comparisons and arithmetic.
         is_close: bool,
     },
@@ -110,25 +110,25 @@ impl Expr {
     }
 
     /// Returns a packed number, together with its decimal approximation.
-    pub fn packed(text: Template, is_close: bool) -> Self {
-        let sql = rounded_as("round", &text, APPROXIMATION);
-        Self { decimals: Decimals::Written { text, is_close }, ..Self::computed(sql, APPROXIMATION) }
+    pub fn packed(exact: Template, is_close: bool) -> Self {
+        let sql = rounded_as("round", &exact, APPROXIMATION);
+        Self { decimals: Decimals::Packed { exact, is_close }, ..Self::computed(sql, APPROXIMATION) }
     }
 
     /// Returns the SQL that computes the value without rounding it.
     pub fn unrounded(&self) -> &Template {
-        if let Decimals::Written { text, .. } = &self.decimals { text } else { &self.sql }
+        if let Decimals::Packed { exact, .. } = &self.decimals { exact } else { &self.sql }
     }
 
     /// Whether the engine computes the value as a packed number.
     pub fn is_packed(&self) -> bool {
-        matches!(self.decimals, Decimals::Written { .. })
+        matches!(self.decimals, Decimals::Packed { .. })
     }
 
     /// Returns the SQL of the value, and of the other forms in which it is known.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         let decimals = match &self.decimals {
-            Decimals::ByRow(sql) | Decimals::Written { text: sql, .. } => Some(sql),
+            Decimals::ByRow(sql) | Decimals::Packed { exact: sql, .. } => Some(sql),
             Decimals::Fixed | Decimals::Unknown => None,
         };
         let micros = if let Origin::Micros { micros, .. } = &self.origin { Some(micros) } else { None };
@@ -143,7 +143,7 @@ impl Expr {
         };
         let decimals = match self.decimals {
             Decimals::ByRow(sql) => Decimals::ByRow(folded(sql)),
-            Decimals::Written { text, is_close } => Decimals::Written { text: folded(text), is_close },
+            Decimals::Packed { exact, is_close } => Decimals::Packed { exact: folded(exact), is_close },
             other => other,
         };
         Self { sql: folded(self.sql), decimals, ..self }
@@ -151,7 +151,7 @@ impl Expr {
 
     /// Whether the engine's value is precise enough for comparisons and arithmetic.
     pub fn is_close(&self) -> bool {
-        !matches!(self.decimals, Decimals::Written { is_close: false, .. })
+        !matches!(self.decimals, Decimals::Packed { is_close: false, .. })
     }
 
     /// Whether PostgreSQL can restore the value with its display scale.

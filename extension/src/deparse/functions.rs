@@ -203,8 +203,8 @@ impl<'a> Statement<'a> {
             pg_sys::F_ABS_INT4 | pg_sys::F_ABS_INT8 | pg_sys::F_ABS_NUMERIC => {
                 let [argument] = &arguments[..] else { return not_shippable("abs") };
                 let decimals = match &argument.decimals {
-                    Decimals::Written { text, is_close } => {
-                        Decimals::Written { text: Template::format(ABSOLUTE, &[text]), is_close: *is_close }
+                    Decimals::Packed { exact, is_close } => {
+                        Decimals::Packed { exact: Template::format(ABSOLUTE, &[exact]), is_close: *is_close }
                     }
                     other => other.clone(),
                 };
@@ -273,8 +273,8 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
         let Some(operand) = operands.into_iter().next() else { return not_shippable("an unsupported unary operator") };
         let sql = Template::format("(-{})", &[&operand.sql]);
         let decimals = match operand.decimals {
-            Decimals::Written { text, is_close } => {
-                Decimals::Written { text: Template::format(NEGATIVE, &[&text]), is_close }
+            Decimals::Packed { exact, is_close } => {
+                Decimals::Packed { exact: Template::format(NEGATIVE, &[&exact]), is_close }
             }
             other => other,
         };

@@ -118,9 +118,9 @@ pub fn product(left: Expr, right: Expr) -> Shippable<Expr> {
 fn combined(left: &Expr, right: &Expr, scale_pattern: &str, exact_pattern: &str) -> Decimals {
     match (&left.decimals, &right.decimals) {
         (Decimals::Fixed, Decimals::Fixed) => Decimals::Fixed,
-        (Decimals::Written { .. }, _) | (_, Decimals::Written { .. }) => match (operand(left), operand(right)) {
-            (Some(one), Some(other)) => Decimals::Written {
-                text: Template::format(exact_pattern, &[&one, &other]),
+        (Decimals::Packed { .. }, _) | (_, Decimals::Packed { .. }) => match (operand(left), operand(right)) {
+            (Some(one), Some(other)) => Decimals::Packed {
+                exact: Template::format(exact_pattern, &[&one, &other]),
                 is_close: left.is_close() && right.is_close(),
             },
             _ => Decimals::Unknown,
@@ -136,7 +136,7 @@ fn combined(left: &Expr, right: &Expr, scale_pattern: &str, exact_pattern: &str)
 pub fn operand(number: &Expr) -> Option<Template> {
     let decimal = || number.clone().with_storage_type().sql;
     match (&number.decimals, number.ty) {
-        (Decimals::Written { text, .. }, _) => Some(text.clone()),
+        (Decimals::Packed { exact, .. }, _) => Some(exact.clone()),
         (Decimals::Fixed, ColumnType::Numeric { .. } | NUMERIC_TEXT) => Some(decimal()),
         (Decimals::ByRow(scale), _) => Some(match source_text(number) {
             Some(text) => text,
@@ -175,7 +175,7 @@ fn decimal_text(decimal: &Template, ty: ColumnType) -> Template {
 /// Returns an expression that formats a number as PostgreSQL does.
 pub fn as_text(number: &Expr) -> Option<Template> {
     match (&number.decimals, number.ty) {
-        (Decimals::Written { text, .. }, _) => Some(printed(text)),
+        (Decimals::Packed { exact, .. }, _) => Some(printed(exact)),
         (Decimals::Fixed, ColumnType::Numeric { .. }) => {
             Some(decimal_text(&number.clone().with_storage_type().sql, number.ty))
         }
@@ -194,7 +194,7 @@ pub fn as_text(number: &Expr) -> Option<Template> {
 pub fn order_key(number: &Expr) -> Shippable<Template> {
     match (&number.decimals, &number.origin, number.ty) {
         (_, Origin::Null, _) => Ok(Template::text("NULL")),
-        (Decimals::Written { text, .. }, ..) => Ok(Template::format("coldfront_order({})", &[text])),
+        (Decimals::Packed { exact, .. }, ..) => Ok(Template::format("coldfront_order({})", &[exact])),
         (.., ColumnType::Numeric { .. }) => {
             Ok(Template::format("coldfront_order({})", &[&number.clone().with_storage_type().sql]))
         }
@@ -214,7 +214,7 @@ pub fn decimals(number: &Expr) -> Option<Template> {
     match &number.decimals {
         Decimals::Fixed => Some(Template::text(&digits(number).1.to_string())),
         Decimals::ByRow(sql) => Some(sql.clone()),
-        Decimals::Written { .. } | Decimals::Unknown => None,
+        Decimals::Packed { .. } | Decimals::Unknown => None,
     }
 }
 

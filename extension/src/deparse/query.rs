@@ -77,7 +77,7 @@ impl<'a> Statement<'a> {
         }
         let direction = direction(clause, expression)?;
         let nulls = if clause.nulls_first() { "FIRST" } else { "LAST" };
-        if let Decimals::Written { .. } = key.decimals {
+        if let Decimals::Packed { .. } = key.decimals {
             return Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&number::order_key(&key)?]));
         }
         // A top-N sort by a bare column filters the scan of that column, even below an outer join. The join would
@@ -221,12 +221,12 @@ impl<'a> Statement<'a> {
                     extra_columns.append(Template::format(&format!(", {{}} AS c{column}s"), &[decimals]));
                     ColumnScale::ByRow
                 }
-                Decimals::Written { text, is_close } if with_scales => {
+                Decimals::Packed { exact, is_close } if with_scales => {
                     let column = columns.len() + 1;
-                    extra_columns.append(Template::format(&format!(", {{}} AS c{column}t"), &[text]));
-                    ColumnScale::Written { is_close: *is_close }
+                    extra_columns.append(Template::format(&format!(", {{}} AS c{column}p"), &[exact]));
+                    ColumnScale::Packed { is_close: *is_close }
                 }
-                Decimals::Written { is_close: false, .. } => return not_shippable(TOO_LONG),
+                Decimals::Packed { is_close: false, .. } => return not_shippable(TOO_LONG),
                 _ => ColumnScale::Unknown,
             };
             columns.push(Column { ty: value.ty, display_scale, unfolded_parts });
@@ -287,7 +287,7 @@ impl<'a> Statement<'a> {
         let types = operation.col_types();
         for (i, (column, other)) in columns.iter_mut().zip(&others).enumerate() {
             let display_scale = combined_scale(column, other);
-            let is_long = |column: &Column| matches!(column.display_scale, ColumnScale::Written { is_close: false });
+            let is_long = |column: &Column| matches!(column.display_scale, ColumnScale::Packed { is_close: false });
             if display_scale == ColumnScale::Unknown && (is_long(column) || is_long(other)) {
                 return not_shippable(TOO_LONG);
             }
@@ -322,12 +322,12 @@ pub fn direction(clause: Tree<pg_sys::SortGroupClause>, expression: Tree) -> Shi
 fn combined_scale(one: &Column, other: &Column) -> ColumnScale {
     match (one.display_scale, other.display_scale) {
         (ColumnScale::Unknown, _) | (_, ColumnScale::Unknown) => ColumnScale::Unknown,
-        (ColumnScale::Written { is_close: one }, ColumnScale::Written { is_close: other }) => {
-            ColumnScale::Written { is_close: one && other }
+        (ColumnScale::Packed { is_close: one }, ColumnScale::Packed { is_close: other }) => {
+            ColumnScale::Packed { is_close: one && other }
         }
-        (ColumnScale::Written { is_close }, ColumnScale::Fixed)
-        | (ColumnScale::Fixed, ColumnScale::Written { is_close }) => ColumnScale::Written { is_close },
-        (ColumnScale::Written { .. }, _) | (_, ColumnScale::Written { .. }) => ColumnScale::Unknown,
+        (ColumnScale::Packed { is_close }, ColumnScale::Fixed)
+        | (ColumnScale::Fixed, ColumnScale::Packed { is_close }) => ColumnScale::Packed { is_close },
+        (ColumnScale::Packed { .. }, _) | (_, ColumnScale::Packed { .. }) => ColumnScale::Unknown,
         (ColumnScale::Fixed, ColumnScale::Fixed) if number::scale(one.ty) == number::scale(other.ty) => {
             ColumnScale::Fixed
         }
@@ -335,7 +335,7 @@ fn combined_scale(one: &Column, other: &Column) -> ColumnScale {
     }
 }
 
-/// Gives a UNION ALL branch exactly the extra scale and text columns that the union needs.
+/// Gives a UNION ALL branch exactly the extra columns of scales and packed numbers that the union needs.
 fn with_scale_columns(branch: Template, columns: &[Column], others: &[Column]) -> Template {
     let mut extra = Template::default();
     for (number, (column, other)) in (1..).zip(columns.iter().zip(others)) {
@@ -344,11 +344,11 @@ fn with_scale_columns(branch: Template, columns: &[Column], others: &[Column]) -
                 extra.push(&format!(", {} AS c{number}s", number::scale(column.ty)));
             }
             (ColumnScale::ByRow, _) => extra.push(&format!(", c{number}s")),
-            (ColumnScale::Written { .. }, ColumnScale::Fixed) => {
-                let text = number::packed(&Template::text(&format!("c{number}")));
-                extra.append(Template::format(&format!(", {{}} AS c{number}t"), &[&text]));
+            (ColumnScale::Packed { .. }, ColumnScale::Fixed) => {
+                let packed = number::packed(&Template::text(&format!("c{number}")));
+                extra.append(Template::format(&format!(", {{}} AS c{number}p"), &[&packed]));
             }
-            (ColumnScale::Written { .. }, _) => extra.push(&format!(", c{number}t")),
+            (ColumnScale::Packed { .. }, _) => extra.push(&format!(", c{number}p")),
             _ => {}
         }
     }

@@ -56,7 +56,7 @@ fn node_raises(node: Tree) -> bool {
 pub fn may_fail_in_engine(node: Tree, value: &Expr) -> bool {
     // The precision of a result is capped at that of the engine's decimals.
     let may_overflow = matches!(value.ty, ColumnType::Numeric { precision: 38, .. })
-        || matches!(value.decimals, Decimals::Written { .. });
+        || matches!(value.decimals, Decimals::Packed { .. });
     // A sum is judged by its argument.
     let is_sum = |function: pg_sys::Oid| matches!(aggregate::shape(function.to_u32()), Some(Shape::SumToNumeric));
     match node.kind() {

@@ -54,8 +54,8 @@ pub enum ColumnScale {
     Fixed,
     /// An extra column holds the scale, such as `c1s` for `c1`.
     ByRow,
-    /// An extra column holds the exact value as text, such as `c1t` for `c1`.
-    Written {
+    /// An extra column holds the packed number, such as `c1p` for `c1`.
+    Packed {
         is_close: bool,
     },
     Unknown,
@@ -73,7 +73,7 @@ impl Column {
         let decimals = match self.display_scale {
             ColumnScale::Fixed => Decimals::Fixed,
             ColumnScale::ByRow => Decimals::ByRow(name("s")),
-            ColumnScale::Written { is_close } => Decimals::Written { text: name("t"), is_close },
+            ColumnScale::Packed { is_close } => Decimals::Packed { exact: name("p"), is_close },
             ColumnScale::Unknown => Decimals::Unknown,
         };
         Expr::column(name(""), self.ty, decimals)

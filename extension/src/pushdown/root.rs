@@ -415,10 +415,10 @@ impl<'a> Targets<'_, 'a> {
                 (value, Some(scale))
             }
             // Let PostgreSQL divide the sum by the count, which is faster for many rows.
-            Decimals::Written { is_close: true, .. } if aggregate::is_average(expression) => {
+            Decimals::Packed { is_close: true, .. } if aggregate::is_average(expression) => {
                 return not_shippable("an average");
             }
-            Decimals::Written { .. } => {
+            Decimals::Packed { .. } => {
                 return Ok((self.numeric_from_text(expression, printed(value.unrounded())), false));
             }
             Decimals::Unknown => return not_shippable("numeric values whose scale varies between rows"),
