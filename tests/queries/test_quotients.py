@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 from decimal import Decimal
 
 import psycopg
@@ -25,7 +26,8 @@ NUMBERS = {
     "big": ("bigint", 18, 0),
 }
 COLUMNS = "id integer, g integer, zero integer, at timestamptz, done timestamptz, " + ", ".join(f"{name} {ty}" for name, (ty, _, _) in NUMBERS.items())
-QUOTIENTS = [f"{a} / nullif({b}::numeric, 0)" for a in NUMBERS for b in NUMBERS] + [f"{a} / {by}" for a in NUMBERS for by in ("1.19", "-0.007", "3.0", "4", "100")]
+DIVISORS = [f"nullif({name}::numeric, 0)" for name in NUMBERS] + ["1.19", "-0.007", "3.0", "4", "100"]
+QUOTIENTS = [f"{name} / {divisor}" for name in NUMBERS for divisor in DIVISORS]
 # Their values have at most 18 digits before the point.
 MODEST = [
     "price / nullif(n, 0)",
@@ -131,6 +133,13 @@ def test_quotients_pass_through_subqueries(db):
     inner = "SELECT g, price / 1.19 AS q FROM {t} UNION ALL SELECT g, rate FROM {t}"
     check_in_engine(db, f"SELECT g, sum(q), avg(q / 3) FROM ({inner}) AS x WHERE q <> 0 GROUP BY g ORDER BY g")
     check_in_engine(db, "SELECT count(*) FROM {t} WHERE price < (SELECT max(price / 3) * 0.5 FROM {t})")
+
+
+def test_an_average_in_two_phases_counts_only_the_operand_that_can_be_null(db):
+    """The engine lacks `gcd`, so it returns a sum and a count for each group."""
+    calls = each("avg(@)", [*MODEST, "2 * n::numeric - 0.5", "price / NULL::integer"])
+    plan = check(db, f"SELECT gcd(g, 4), {calls} FROM {{t}} GROUP BY 1 ORDER BY 1")
+    assert "Engine Rows: 8\n" in plan and re.search(r'count\(\w+\."?price"?\)', plan) and "count((epoch_us(" in plan, plan
 
 
 def test_a_guard_keeps_zero_from_the_division(db):

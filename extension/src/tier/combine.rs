@@ -160,7 +160,40 @@ pub fn parts_of_average(call: Tree<Aggref>) -> (Tree<Aggref>, Tree<Aggref>) {
     let filter = || call.aggfilter().map(Tree::copy);
     // The average of `real` values is computed in double precision.
     let summand = if call.aggtype() == FLOAT8OID { cast(value(), FLOAT8OID) } else { value() };
-    (sum(summand, filter()), aggregate(pg_sys::F_COUNT_ANY, &[value()], filter()))
+    (sum(summand, filter()), aggregate(pg_sys::F_COUNT_ANY, &[counted(value()).unwrap_or_else(value)], filter()))
+}
+
+/// Returns a part of a value that is NULL for the same rows, or `None` if there are no such rows. PostgreSQL would otherwise
+/// compute the value once for its sum and once for its count, and arithmetic on numerics is slow.
+fn counted(value: Tree<'_>) -> Option<Tree<'_>> {
+    if value.downcast::<pg_sys::Const>().is_some_and(|constant| !constant.constisnull()) {
+        return None;
+    }
+    let Some(operands) = deciding_operands(value) else { return Some(value) };
+    let mut parts = operands.into_iter().filter_map(counted);
+    match (parts.next(), parts.next()) {
+        (only, None) => only,
+        _ => Some(value),
+    }
+}
+
+/// Returns the operands of a computation of a numeric whose result is NULL exactly if one of them is.
+fn deciding_operands(value: Tree<'_>) -> Option<Vec<Tree<'_>>> {
+    let (function, operands) = match value.downcast::<pg_sys::OpExpr>() {
+        Some(call) => (call.function(), call.args().to_vec()),
+        None => value.downcast::<pg_sys::FuncExpr>().map(|call| (call.funcid(), call.args().to_vec()))?,
+    };
+    let is_total = match function.to_u32() {
+        pg_sys::F_NUMERIC_ADD | pg_sys::F_NUMERIC_SUB | pg_sys::F_NUMERIC_MUL | pg_sys::F_NUMERIC_DIV => true,
+        pg_sys::F_NUMERIC_INT2 | pg_sys::F_NUMERIC_INT4 | pg_sys::F_NUMERIC_INT8 => true,
+        // Most other fields of an infinite interval are NULL.
+        pg_sys::F_EXTRACT_TEXT_INTERVAL => {
+            let field = operands[0].downcast::<pg_sys::Const>().and_then(|field| field.text());
+            field.is_some_and(|field| field.eq_ignore_ascii_case("epoch"))
+        }
+        _ => false,
+    };
+    is_total.then_some(operands)
 }
 
 /// Divides the [`parts_of_average`] as `avg` does. Without rows the sum is NULL, so there is no division by zero.
