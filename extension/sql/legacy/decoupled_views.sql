@@ -147,6 +147,9 @@ BEGIN
     -- An update of the extension would make it one of its members.
     DELETE FROM pg_depend WHERE (classid, objid, deptype) = ('pg_namespace'::regclass, v_schema, 'e');
     DELETE FROM pg_init_privs WHERE (classoid, objoid) = ('pg_namespace'::regclass, v_schema);
+    DELETE FROM pg_shdepend USING pg_database AS d
+     WHERE (d.datname, dbid, deptype) = (current_database(), d.oid, 'i')
+       AND (classid, objid) = ('pg_namespace'::regclass, v_schema);
     PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s SET SCHEMA %s', p_table, v_schema));
     UPDATE coldfront.tiered_views SET schema_name = v_name WHERE iceberg_table = v_entry.iceberg_table;
     PERFORM coldfront._name_cold_tables(v_name);
