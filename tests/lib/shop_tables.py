@@ -18,7 +18,7 @@ KINDS = list(SCHEMAS)[1:]
 ROWS, COLD_ROWS = 40_000, 36_000
 SHOPS = """CREATE TABLE shops (id int PRIMARY KEY, name text, rating float8, settings jsonb, notes json);
            INSERT INTO shops SELECT i, 'shop ' || i % 7, i / 3.0, jsonb_build_object('n', i), json_build_object('n', i) FROM generate_series(0, 19) AS i"""
-COLUMNS = "gone int, id int, ts date, shop int, customer int, amount numeric(10,2), code text, PRIMARY KEY ({key})"
+COLUMNS = "id int, ts date, shop int, customer int, amount numeric(10,2), code text, PRIMARY KEY ({key})"
 # Only the codes of shop 19 are not numbers.
 ORDERS = f"""SELECT i, CASE WHEN i <= {COLD_ROWS} THEN date '2020-01-01' + i / 100 ELSE date '2090-01-01' + i / 100 END, i % 20, i % 4001,
                     i::bigint * 7919 % 100003 / 100.0, CASE WHEN i % 20 = 19 THEN 'secret' ELSE (i % 50)::text END
@@ -32,7 +32,10 @@ def server(directory: Path) -> Iterator[Bare]:
             db.execute(SHOPS)
             tables = [Table(schema, "orders", kind) for schema, kind in SCHEMAS.items()]
             for table in tables:
-                db.execute(f"CREATE SCHEMA {table.schema}; {table.create(COLUMNS.format(key=table.key))}; {table.drop_column('gone')}")
+                columns = COLUMNS.format(key=table.key)
+                # A dropped column shifts the attribute numbers of a tier, but keeps an Iceberg table from being read directly.
+                shifted = f"{table.create(f'gone int, {columns}')}; {table.drop_column('gone')}"
+                db.execute(f"CREATE SCHEMA {table.schema}; {shifted if table.kind.tiering else table.create(columns)}")
                 db.execute(f"CREATE INDEX ON {table} (ts); CREATE INDEX ON {table} (customer); INSERT INTO {table} {ORDERS}")
             make_cold(db, Archiver(bare, directory), tables)
             db.execute("ANALYZE")
@@ -56,4 +59,5 @@ def engine_rows(db: psycopg.Connection, statement: str) -> int:
     """Returns how many rows the engine has sent for a statement, none of whose parts may have fallen back."""
     plan = executed(db, statement)
     assert not any("Engine Fallback" in node for node in plan), statement
-    return sum(node.get("Engine Rows", 0) for node in plan)
+    # A scan that hides its counts has sent at least the rows that it returns.
+    return sum(node.get("Engine Rows", node["Actual Rows"] if "Engine Work" in node else 0) for node in plan)

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.coldfront
 TENANT = "shop <= current_setting('app.shops')::int"
 POLICIES = {
     "setting": [f"USING ({TENANT})"],
+    "expression": ["USING (shop <= (SELECT current_setting('app.shops')::int))"],
     "value": ["USING (shop <= (SELECT max(id) FROM shops WHERE reverse(name) = '3 pohs'))"],
     "list": ["USING (shop IN (SELECT id FROM shops WHERE rating < 3))"],
     "correlated": ["USING (EXISTS (SELECT FROM shops AS s WHERE s.id = shop AND s.rating < 3))"],
@@ -86,13 +87,21 @@ def test_the_expressions_of_a_query_never_see_a_hidden_row(bare, kind, name):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_counts_of_a_plan_do_not_depend_on_hidden_rows(bare, kind):
-    def counts(db, pattern):
-        plan = executed(db, f"SELECT id FROM orders WHERE code LIKE '{pattern}'")
-        return [(node["Plan Rows"], node.get("Engine Rows"), node.get("Rows Removed by Filter")) for node in plan]
+    def counts(db, condition):
+        cold = [node for node in executed(db, f"SELECT id FROM orders WHERE {condition}") if "Engine Work" in node]
+        return [{name: value for name, value in node.items() if name.startswith(("Engine", "Rows")) and name != "Engine SQL"} for node in cold]
 
-    for policies in POLICIES["setting"], OTHER_POLICIES["function"]:
+    for policies in POLICIES["setting"], OTHER_POLICIES["function"], OTHER_POLICIES["whole_row"]:
         with restricted(bare, kind, policies) as db:
-            assert counts(db, "sec%") == counts(db, "sex%")
+            assert counts(db, "code LIKE 'sec%'") == counts(db, "code LIKE 'sex%'") != []
+            assert counts(db, "code = 'secret'") == counts(db, "code = 'zebra'") != []
+
+
+@pytest.mark.parametrize("value", ["current_setting('app.missing')::int", "id FROM shops"])
+def test_a_query_without_rows_does_not_run_the_subquery_of_a_policy(bare, value):
+    for kind in KINDS:
+        with restricted(bare, kind, [f"USING (shop = (SELECT {value}))"]) as db:
+            assert answers(db, ["SELECT * FROM orders WHERE 1 = 0", "SELECT count(*) FROM orders WHERE false"]) == [[], [(0,)]]
 
 
 @pytest.mark.parametrize("kind", KINDS)

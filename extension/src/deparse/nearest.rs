@@ -13,6 +13,7 @@ use super::{
     inspect, joins,
     query::direction,
     statement::Statement,
+    table_rows,
     template::{Piece, Template},
 };
 use crate::{
@@ -244,7 +245,9 @@ impl<'a> Statement<'a> {
                 count: self.run_time_value(count)?,
                 offset: inspect::row_count(query.limit_offset())?.map(|rows| self.run_time_value(rows)).transpose()?,
                 candidates: Template::format(pattern, &[with, &qualifies, &body]),
-                has_conditions: has_conditions || self.sources() - self.in_tiered > 1,
+                has_conditions: has_conditions
+                    || table_rows::has_policies(query)
+                    || self.sources() - self.in_tiered > 1,
             });
         }
         Ok(Deparsed { body, key, thresholds, returned, probing })

@@ -1,8 +1,8 @@
-//! The `ExecutorFinish` hook, which notices writes to the registry.
+//! The `ExecutorFinish` hook, which notices writes to the registry, and prepares the counts of EXPLAIN ANALYZE.
 
 use pgrx::pg_sys;
 
-use crate::catalog::registry;
+use crate::{catalog::registry, pg::tree::Tree, scan::explain::hidden_rows};
 
 static mut PREVIOUS: pg_sys::ExecutorFinish_hook_type = None;
 
@@ -18,6 +18,9 @@ unsafe extern "C-unwind" fn finish(description: *mut pg_sys::QueryDesc) {
         PREVIOUS.unwrap_or(standard_ExecutorFinish)(description);
         if !(*(*description).estate).es_opened_result_relations.is_null() {
             registry::note_targets((*description).estate);
+        }
+        if (*description).instrument_options != 0 {
+            hidden_rows::forget_filtered(Tree::new((*description).planstate));
         }
     }
 }

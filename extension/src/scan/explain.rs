@@ -9,8 +9,12 @@
 mod cutoff;
 mod engine_sql;
 mod heading;
+pub mod hidden_rows;
 
-use std::ffi::{CStr, CString};
+use std::{
+    cell::Cell,
+    ffi::{CStr, CString},
+};
 
 use pgrx::pg_sys;
 
@@ -56,6 +60,8 @@ pub struct Explain {
     state: *mut pg_sys::ExplainState,
     is_text: bool,
     is_verbose: bool,
+    /// The node reads [rows that the user must not see](hidden_rows). [`Self::own_scan`] sets this.
+    hides_counts: Cell<bool>,
 }
 
 impl Explain {
@@ -64,7 +70,12 @@ impl Explain {
     pub unsafe fn new(state: *mut pg_sys::ExplainState) -> Self {
         // SAFETY: the state is valid during the callback.
         let (format, is_verbose) = unsafe { ((*state).format, (*state).verbose) };
-        Self { state, is_text: format == pg_sys::ExplainFormat::EXPLAIN_FORMAT_TEXT, is_verbose }
+        Self {
+            state,
+            is_text: format == pg_sys::ExplainFormat::EXPLAIN_FORMAT_TEXT,
+            is_verbose,
+            hides_counts: Cell::new(false),
+        }
     }
 
     pub fn text(&self, label: &CStr, value: &str) {
@@ -74,7 +85,14 @@ impl Explain {
         }
     }
 
+    /// Shows a count of the engine's work.
     pub fn number(&self, label: &CStr, value: u64) {
+        if !self.hides_counts.get() {
+            self.integer(label, value);
+        }
+    }
+
+    fn integer(&self, label: &CStr, value: u64) {
         // SAFETY: the label is NUL-terminated, and the state is valid during the callback.
         unsafe { pg_sys::ExplainPropertyInteger(label.as_ptr(), std::ptr::null(), value as i64, self.state) }
     }
@@ -97,6 +115,7 @@ impl Explain {
     /// `plan` is the foreign scan or the custom scan whose callback is running.
     pub fn own_scan(&self, plan: Tree<pg_sys::Plan>, tier: Tier, parts: &[u32]) {
         let tables: Vec<_> = parts.iter().filter_map(|part| Table::of((*part).into())).collect();
+        self.hides_counts.set(tables.iter().any(hidden_rows::exist));
         let names: Vec<_> = tables.iter().map(|table| self.name_of(table)).collect();
         if !self.is_text {
             self.text(c"Tier", tier.label());
@@ -153,6 +172,14 @@ impl Explain {
     /// Adds the counters that EXPLAIN ANALYZE shows for a scan.
     pub fn stats(&self, stream: &Stream) {
         self.counters(stream.current_stats().or_raise());
+    }
+
+    /// Like [`Self::stats`], for a pushed-down query. It returns no hidden row, so the number of its rows can always be shown.
+    pub fn query_stats(&self, stream: &Stream) {
+        match self.hides_counts.get() {
+            true => self.integer(c"Engine Rows", stream.current_stats().or_raise().rows),
+            false => self.stats(stream),
+        }
     }
 
     pub fn counters(&self, stats: ScanStats) {

@@ -8,6 +8,7 @@ use pgrx::pg_sys;
 
 use crate::{
     deparse::{
+        constants::Known,
         correlation::is_correlated,
         expression::{Expr, Origin, Shippable},
         statement::{Source, Statement, value_type},
@@ -68,11 +69,24 @@ impl<'a> Statement<'a> {
             && !query.has_volatile_functions()
             // PostgreSQL might never run it, so it must not be able to fail.
             && !self.shape.is_guarded(query);
-        let (ty, number) = (is_value.then(|| value_type(link.node().type_oid()))??, self.values.len());
+        is_value.then_some(())?;
+        // The scan can try a plain expression, and leave the query to PostgreSQL if that fails.
+        if let Some(known) = only_value(query).and_then(Known::check) {
+            return self.known(known).ok();
+        }
+        let (ty, number) = (value_type(link.node().type_oid())?, self.values.len());
         self.values.push(link.node().copy());
         self.exact_values.push((number, ty));
         self.has_new_sub_selects = true;
         let value = Expr::computed(Template::from(Piece::Value(number, ty)), ty).needing_cast();
         Some(Expr { origin: Origin::Value(number), ..value })
     }
+}
+
+/// Returns the expression of a query such as `SELECT current_tenant()`, which has no other clause.
+fn only_value(query: Tree<pg_sys::Query>) -> Option<Tree> {
+    let [value] = query.target_list().exactly()?;
+    let clauses = [query.where_clause(), query.having_qual(), query.limit_count(), query.limit_offset()];
+    let is_plain = query.rtable().is_empty() && !query.has_target_srfs() && clauses.iter().all(Option::is_none);
+    is_plain.then(|| value.expr())
 }

@@ -177,7 +177,7 @@ unsafe extern "C-unwind" fn explain_node(
         out.own_scan(planned, Tier::Cold, &plan.foreign_tables);
         out.engine_work("query", &plan.sql, plan.is_blocking, plan.unfinished.as_deref());
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            out.stats(&scan.node.stream);
+            out.query_stats(&scan.node.stream);
             if let Some(cause) = scan.fallback.as_ref().and_then(|fallback| fallback.cause) {
                 out.text(c"Engine Fallback", cause.label());
             }
