@@ -76,3 +76,10 @@ def test_a_page_with_a_window_function_stops_early(bare, kind):
         for window in "count(*) OVER ()", "percent_rank() OVER (ORDER BY id)", "lag(id) OVER (ORDER BY amount)":
             assert not uses_cold_index(explain(db, f"SELECT id, {window} FROM orders ORDER BY id LIMIT 50"))
     assert_like_heap(bare, kind, page)
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
+def test_a_sorted_cursor_on_a_report_stays_in_the_engine(bare, kind):
+    reports = ["DISTINCT shop FROM orders", "s.id, sum(amount) FROM shops AS s JOIN orders ON shop = s.id GROUP BY 1"]
+    with trial(bare, kind) as db:
+        assert [engine_rows(db, f"DECLARE c CURSOR FOR SELECT {report} ORDER BY 1") for report in reports] == [20, 20]

@@ -6,6 +6,7 @@ import pytest
 import shop_tables
 from conftest import SCRATCH
 from forced_plans import explain, nodes
+from probe import Running, waits_for
 from shop_tables import KINDS, engine_rows, trial
 
 pytestmark = pytest.mark.coldfront
@@ -26,6 +27,7 @@ CASES = {
     "policy_of_heap_table": (f"{READER}; {POLICY}; SET ROLE reader", REPORT),
     "insert": (SUMMARY, f"INSERT INTO summary {REPORT} RETURNING *"),
     "upsert": (SUMMARY, f"INSERT INTO summary {REPORT} ON CONFLICT (name) DO UPDATE SET total = 0 RETURNING *"),
+    "same_table_by_key": ("", "SELECT * FROM orders WHERE id IN (SELECT max(id) FROM orders GROUP BY shop)"),
     "materialized_view": ("CREATE MATERIALIZED VIEW names AS SELECT id, name FROM shops", REPORT.replace("shops", "names")),
 }
 
@@ -82,3 +84,28 @@ def test_a_subquery_on_another_table_leaves_a_loop_its_index(bare):
         db.execute("CREATE VIEW kept AS SELECT * FROM orders WHERE id NOT IN (SELECT id FROM by_partitions.orders WHERE id < 200 AND shop = 5)")
         plan = explain(db, "DELETE FROM kept WHERE id IN (SELECT id FROM kept WHERE ts < '2020-06-01' ORDER BY id LIMIT 50)")
         assert not any("Engine Work" in node for node in nodes(plan))
+
+
+@pytest.mark.parametrize(
+    "preparation, report",
+    [
+        ("CREATE TABLE branches () INHERITS (shops); INSERT INTO branches VALUES (1, 'other')", f"SELECT s.id, s.name > '', count(*) {JOIN} GROUP BY s.id"),
+        ("CREATE MATERIALIZED VIEW names AS TABLE shops WITH NO DATA", "SELECT count(*) FROM names JOIN orders ON shop = names.id WHERE false"),
+    ],
+    ids=["repeated_key", "unpopulated"],
+)
+def test_other_tables_keep_their_meaning(bare, preparation, report):
+    assert answer(bare, "iceberg", preparation, report)[0] == answer(bare, "heap", preparation, report)[0]
+
+
+def test_a_report_in_with_survives_the_recheck_of_a_row(bare):
+    statement = """WITH r AS (SELECT shop, count(*) AS c FROM iceberg.orders GROUP BY 1),
+                        u AS (UPDATE counts SET n = n + c FROM r WHERE shop = id RETURNING n) INSERT INTO journal TABLE u"""
+    with bare.connect() as db, bare.connect() as watcher:
+        db.execute("CREATE TABLE counts AS SELECT 1 AS id, 0::bigint AS n; CREATE TABLE journal (n bigint)")
+        with db.transaction():
+            db.execute("UPDATE counts SET n = 1")
+            waiting = Running(bare.connect(), statement)
+            waits_for(watcher, waiting.pid, "transactionid")
+        waiting.works()
+        assert db.execute("TABLE journal").fetchall() == [(2001,)]

@@ -70,12 +70,11 @@ impl<'a> Statement<'a> {
         conditions.extend(self.restrictions(index, at));
         // SAFETY: the conditions refer to the entry's relation with the index 1.
         let rows = unsafe { select_rows(query, index, conditions) };
-        let is_hot = table_rows::has_only_hot_rows;
         let policies =
             |rows: Tree<'a, pg_sys::Query>| rows.builder().and(rows.entry(1).security_quals().iter().flatten());
         let is_same = |heap: &Heap<'a>| {
             heap.relation == relation
-                && is_hot(heap.rows.entry(1)) == is_hot(entry)
+                && heap.is_hot_tier() == table_rows::has_only_hot_rows(entry)
                 // A view reads the table under the policies of its owner.
                 && policies(heap.rows).equals(policies(rows))
                 && heap.rows.jointree().zip(rows.jointree()).is_some_and(|(one, other)| one.equals(other))
@@ -125,6 +124,11 @@ impl<'a> Heap<'a> {
             .zip(1..)
             .map(|(column, attribute)| Target::new(attribute, column.ty, column.name.clone()))
             .collect()
+    }
+
+    /// Whether these are the hot rows of a table that is tiered by rows.
+    pub fn is_hot_tier(&self) -> bool {
+        table_rows::has_only_hot_rows(self.rows.entry(1))
     }
 
     pub fn is_filtered(&self) -> bool {
@@ -235,7 +239,7 @@ impl Tables {
     /// Adds a relation and its partitions, locking them as the planner would. Returns false if one is not a heap table.
     fn add(&mut self, relation: pg_sys::Oid) -> bool {
         let opened = OpenRel::table(relation, pg_sys::AccessShareLock);
-        let kind = opened.get().class().relkind as u8;
+        let (kind, is_populated) = (opened.get().class().relkind as u8, opened.get().class().relispopulated);
         self.columns = opened.get().descriptor().count() as i16;
         let partitions = if kind == b'p' {
             // SAFETY: the table is partitioned, and the OIDs are copied while it is open.
@@ -253,7 +257,7 @@ impl Tables {
         drop(opened);
         let are_heaps = partitions.into_iter().all(|partition| self.add(partition));
         self.columns = columns;
-        are_heaps && matches!(kind, b'r' | b'p' | b'm')
+        are_heaps && is_populated && matches!(kind, b'r' | b'p' | b'm')
     }
 }
 

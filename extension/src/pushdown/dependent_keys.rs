@@ -8,7 +8,7 @@ use std::ptr::null_mut;
 use pgrx::pg_sys::{self, Query, Var};
 
 use crate::pg::{
-    node,
+    node, syscache,
     tree::{Kind, Step, Tree, Walk},
 };
 
@@ -27,7 +27,14 @@ fn add(query: Tree<Query>) {
     let listed = query.builder().list(keys.iter().copied()).as_ptr();
     let mut is_complete = true;
     for column in unaggregated_columns(query) {
-        let (index, table) = (column.varno(), query.entry(column.varno()).relid());
+        let (index, entry) = (column.varno(), query.entry(column.varno()));
+        // PostgreSQL accepts the key of an inheritance parent, although its children may repeat it with other values.
+        let has_children = || syscache::class(entry.relid()).is_some_and(|class| class.relhassubclass);
+        if entry.inh() && entry.relkind() == b'r' && has_children() {
+            is_complete = false;
+            continue;
+        }
+        let table = entry.relid();
         // SAFETY: the list holds the keys of this query, and the function appends OIDs to the other one.
         let is_dependent = table != pg_sys::InvalidOid
             && unsafe { pg_sys::check_functional_grouping(table, index as _, 0, listed, &raw mut constraints) };

@@ -35,18 +35,19 @@ use pgrx::{pg_guard, pg_sys};
 use crate::{
     catalog::{installation, relocation},
     deparse::{
+        constants::is_known,
         correlation::is_correlated,
-        heap,
+        heap, joins,
         statement::{self, Options},
         table_rows, table_scan, time_travel,
     },
     gucs,
     pg::{
-        catalog, planner,
+        catalog, planner, subxact,
         tree::{Kind, List, Params, Step, Tree, Walk},
         xact,
     },
-    tier::{self, Tiered, aggregation, cold_partitions, late_pruning},
+    tier::{self, Tiered, aggregation, bounds, cold_partitions, late_pruning},
 };
 use preaggregate::compares_columns;
 use reasons::Reasons;
@@ -304,6 +305,10 @@ fn has_both_tiers(entry: Tree<pg_sys::RangeTblEntry>) -> bool {
 
 /// Replaces a query, or the part of it that prepares its aggregation. Returns `None` if it is unchanged.
 fn push_down<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Position, is_fence: bool) -> Option<()> {
+    // ORMs send such a query to learn the columns. PostgreSQL runs none of its subqueries, not even those of policies.
+    if table_rows::has_policies(query) && has_false_condition(query) {
+        return None;
+    }
     let is_grouped = query.has_aggs() || !query.group_clause().is_empty();
     // The result of a fallible query is computed in full before its first row is returned.
     let is_read_fully = statement::is_computed_fully(query) || (place == Position::Top && !pass.is_cursor);
@@ -336,7 +341,7 @@ fn push_down<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Pos
         Some(divided) => divided,
         None => (query, query, whole.ok().filter(|pushed| is_worthwhile(query, pushed, place))?),
     };
-    if pushed.heaps.iter().any(|heap| pass.indexed.iter().any(|table| table == heap.relation)) {
+    if pushed.heaps.iter().any(|heap| !heap.is_hot_tier() && pass.indexed.iter().any(|table| table == heap.relation)) {
         pass.reasons.record(query, "another table that is read through an index");
         return None;
     }
@@ -366,6 +371,11 @@ fn push_down<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Pos
         *query.as_ptr() = *upper.as_ptr();
     }
     Some(())
+}
+
+fn has_false_condition(query: Tree<pg_sys::Query>) -> bool {
+    let is_false = |constant: Tree| subxact::attempt(|| constant.folded(None)).is_some_and(bounds::is_not_true);
+    joins::conjuncts(query.where_clause()).into_iter().any(|condition| is_known(condition) && is_false(condition))
 }
 
 /// Replaces the cold part of a statement that only filters a tiered table, if a foreign scan could not apply its conditions.
@@ -414,9 +424,11 @@ fn visit<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Positio
             visit(inner, pass, if has_both_tiers(entry) { Position::Tiers } else { place }, is_fence);
         }
     }
+    // PostgreSQL may inline a WITH query into any query below this one.
+    let fences_with = is_fence || (!query.cte_list().is_empty() && query.has_query(may_recheck));
     for with in query.cte_list() {
         if let Some(inner) = with.ctequery().downcast::<pg_sys::Query>() {
-            visit(inner, pass, Position::From, is_fence);
+            visit(inner, pass, Position::From, fences_with);
         }
     }
     if query.has_sub_links() {

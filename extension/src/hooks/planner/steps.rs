@@ -19,7 +19,7 @@ use crate::{
     deparse::time_travel,
     pg::{
         self, planner,
-        tree::{List, Params, Tree},
+        tree::{Params, Tree},
     },
     pushdown::{
         self, Candidates, cursor, generated, raw_calls,
@@ -28,7 +28,7 @@ use crate::{
     rollup,
     table::{
         plan::{
-            paths::short_plan::{ScanMark, Trial},
+            paths::short_plan::{ScanMark, Tables, Trial},
             reads::{self, Tiers},
             stale_cutoff::{self, Original},
         },
@@ -139,7 +139,7 @@ impl<'a> Statement<'a> {
         if self.may_have_real_table {
             self.generated_dependencies = generated::substitute(self.query);
             ctid_calls::prepare(self.query);
-            self.tiers = reads::expand(self.query, self.options, self.params, true, List::EMPTY, List::EMPTY);
+            self.tiers = reads::expand(self.query, self.options, self.params, true, Tables::default());
         } else if ctid_calls::uses_ctid_of_partition(self.query) {
             ctid_calls::prepare(self.query);
         }
@@ -162,6 +162,10 @@ impl<'a> Statement<'a> {
         }
     }
 
+    fn tables_of_trial(&self) -> Tables<'a> {
+        self.trial.map(|trial| trial.tables).unwrap_or_default()
+    }
+
     fn is_cursor(&self) -> bool {
         self.options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0
     }
@@ -175,9 +179,7 @@ impl<'a> Statement<'a> {
     /// tiers. The exceptions are the tables whose indexes have proved useful in the trial.
     pub fn expand_remaining_tables(&mut self) {
         if self.tiers != Tiers::Replaced && self.short_plan().is_none() {
-            let (indexed, partitions) =
-                self.trial.map_or((List::EMPTY, List::EMPTY), |trial| (trial.indexed_tables, trial.partitions));
-            let tiers = reads::expand(self.query, self.options, self.params, false, indexed, partitions);
+            let tiers = reads::expand(self.query, self.options, self.params, false, self.tables_of_trial());
             // The statement is unchanged, so planning it again would give the same plan.
             if tiers == Tiers::Left && self.tiers == Tiers::MayBeShort {
                 self.trial = self.trial.map(|trial| Trial { is_short: true, ..trial });
@@ -224,7 +226,7 @@ impl<'a> Statement<'a> {
     /// Replaces the queries that the engine can run with custom scans. PostgreSQL plans the rest, and reads the remaining
     /// foreign tables through the foreign data wrapper.
     fn plan_with_pushdown(&mut self) -> *mut pg_sys::PlannedStmt {
-        let indexed = self.trial.map_or(List::EMPTY, |trial| trial.indexed_tables);
+        let indexed = self.tables_of_trial().indexed;
         // SAFETY: these are the planner's arguments, and no frame of the hook has a destructor.
         unsafe { Candidates::new(self.query, self.options, self.params, indexed).plan(self.text, self.options) }
     }

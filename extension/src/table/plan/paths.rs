@@ -395,7 +395,8 @@ unsafe extern "C-unwind" fn plan(
                     == Verdict::Excluded
         });
     // Pushdown would sort all rows before the first one, however few the user fetches.
-    let pages_cursor = is_alone && !order.is_empty() && early_stop::is_sorted_cursor(root);
+    let pages_cursor =
+        is_alone && !order.is_empty() && !root.query().has_window_funcs() && early_stop::is_sorted_cursor(root);
     let named = rel.top_parent().unwrap_or(rel);
     if !notes.needs(Need::Nothing) && lake.as_ref().is_some_and(|lake| lake.keeps_hot_rows && !lake.is_hidden) {
         short_plan::record_partition(root, rel, notes.needs(Need::Scan));

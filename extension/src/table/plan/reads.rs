@@ -16,7 +16,7 @@ use pgrx::{
 };
 
 use super::{
-    paths::{early_stop, seeks},
+    paths::{early_stop, seeks, short_plan::Tables},
     policies, tier_expansion, virtual_columns,
 };
 use crate::{
@@ -64,16 +64,15 @@ pub fn may_have_partitioned_table(query: Tree<pg_sys::Query>) -> bool {
 }
 
 /// With `keeps_tiers`, the tables that a short plan could read are not replaced. The result tells whether any is left.
-/// The tables whose OIDs are in `indexed` are never replaced. Of the partitions that are tiered by rows, only `partitions`
-/// are. If none of those is, and no table either, the result is [`Tiers::Left`].
+/// The tables that the trial has `indexed` are not replaced. Of the partitions that are tiered by rows, only those that it
+/// lists are. If none of those is, and no table either, the result is [`Tiers::Left`].
 #[pg_guard]
 pub extern "C-unwind" fn expand(
     statement: Tree<pg_sys::Query>,
     options: i32,
     params: Params,
     keeps_tiers: bool,
-    indexed: List<pg_sys::Oid>,
-    partitions: List<pg_sys::Oid>,
+    trial: Tables,
 ) -> Tiers {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
     let needs_open_stream = is_cursor && !early_stop::may_read_lazily();
@@ -104,8 +103,12 @@ pub extern "C-unwind" fn expand(
             let opened = OpenRel::table(entry.relid(), pg_sys::NoLock);
             let table = opened.get();
             let computed = || virtual_columns::Used::of(query, index, table);
+            let is_among = |tables: List<pg_sys::Oid>| tables.iter().any(|table| table == entry.relid());
+            // In `WHERE id IN (SELECT max(id) FROM t GROUP BY …)`, only the outer reference needs the index.
+            let is_report =
+                || is_among(trial.scanned) && tier::aggregation::is_aggregation(query) && query.outer_references() == 0;
             let is_wanted = || {
-                !indexed.iter().any(|kept| kept == entry.relid())
+                (!is_among(trial.indexed) || is_report())
                     && computed().is_some()
                     && is_plain_read(query, entry, index)
                     && policies::can_be_moved(query, index, table)
@@ -129,9 +132,9 @@ pub extern "C-unwind" fn expand(
                     }),
                     Some(lake) if keeps_decoupled => {
                         // A sorted scan finds the first rows of a cursor without sorting the others, even without an index.
-                        let is_sorted_cursor =
-                            is_cursor && !statement.sort_clause().is_empty() && !statement.has_aggs();
-                        has_index = has_index || is_sorted_cursor || seeks::may_fit(&lake, statement, query, index);
+                        has_index = has_index
+                            || early_stop::pages_through(statement, options)
+                            || seeks::may_fit(&lake, statement, query, index);
                         has_decoupled = true;
                         None
                     }
@@ -148,7 +151,7 @@ pub extern "C-unwind" fn expand(
                 is_split.then(|| union(&tiered)).flatten()
             } else if entry.relkind() == b'p' && cold_partitions::has_any(entry.relid()) && is_wanted() {
                 has_partitions = true;
-                tier_expansion::union_of_partitions(query.builder(), entry.relid(), partitions)
+                tier_expansion::union_of_partitions(query.builder(), entry.relid(), trial.partitions)
             } else {
                 None
             };

@@ -19,12 +19,27 @@ pub fn may_read_lazily() -> bool {
     session::with(|s| s.txn.write_count()) == 0
 }
 
+/// Whether a query sorts rows that it neither groups nor limits, and is declared as a cursor that should start quickly.
+pub fn pages_through(query: Tree<pg_sys::Query>, options: i32) -> bool {
+    // SAFETY: the setting is a plain variable of this process.
+    let is_cursor =
+        options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 && unsafe { pg_sys::cursor_tuple_fraction } < 1.0;
+    is_cursor && !query.sort_clause().is_empty() && returns_each_row(query)
+}
+
+fn returns_each_row(query: Tree<pg_sys::Query>) -> bool {
+    !query.has_aggs()
+        && query.group_clause().is_empty()
+        && query.distinct_clause().is_empty()
+        && query.limit_count().is_none()
+}
+
 /// Whether a query level sorts the rows of a cursor that has no LIMIT.
 pub fn is_sorted_cursor(root: Tree<PlannerInfo>) -> bool {
     // Without a LIMIT, only a cursor gives the outermost level such a fraction.
     let wants_a_fraction = |level: Tree<PlannerInfo>| {
         let (query, fraction) = (level.query(), level.tuple_fraction());
-        0.0 < fraction && fraction < 1.0 && query.limit_count().is_none() && level.row_marks().is_empty()
+        0.0 < fraction && fraction < 1.0 && returns_each_row(query) && level.row_marks().is_empty()
     };
     root.levels().all(wants_a_fraction) && !root.query().sort_clause().is_empty() && may_read_lazily()
 }

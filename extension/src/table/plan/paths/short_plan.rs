@@ -15,7 +15,10 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{early_stop::CURSOR_ROWS, partitions};
+use super::{
+    early_stop::{self, CURSOR_ROWS},
+    partitions,
+};
 use crate::{
     gucs::{self, indexes::ForcedPlan},
     pg::{
@@ -120,9 +123,18 @@ pub struct Trial<'a> {
     pub is_short: bool,
     /// The estimated cost of that other plan, or zero.
     pub pushdown_cost: f64,
-    /// The OIDs of the tables that should keep their indexes if the others are replaced.
-    pub indexed_tables: List<'a, pg_sys::Oid>,
-    /// The OIDs of the partitions whose cold tiers pushdown should read.
+    pub tables: Tables<'a>,
+}
+
+/// What a trial that is not short has found out about the tables, by their OIDs.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub struct Tables<'a> {
+    /// These should keep their indexes if the others are replaced.
+    pub indexed: List<'a, pg_sys::Oid>,
+    /// Some part of the statement scans the cold rows of these.
+    pub scanned: List<'a, pg_sys::Oid>,
+    /// The partitions whose cold tiers pushdown should read.
     pub partitions: List<'a, pg_sys::Oid>,
 }
 
@@ -142,7 +154,7 @@ impl<'a> Trial<'a> {
     ) -> Self {
         let (mark, copy) = (ScanMark::now(), guarded_copy(query));
         prepare(copy);
-        let is_sorted_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 && !query.sort_clause().is_empty();
+        let is_sorted_cursor = early_stop::pages_through(query, options);
         // SAFETY: the planner gets a copy, and no value here has a destructor.
         let planned = unsafe { Tree::new(planner::call_next(copy.as_ptr(), text, options, params.as_ptr())) };
         conclude(mark, planned, may_be_short, is_sorted_cursor)
@@ -169,27 +181,19 @@ extern "C-unwind" fn conclude(
     // If there are too many scans to compare, a lookup in each partition would otherwise become a scan of all of them.
     let with_indexes = scans.is_some();
     let pushdown_cost = scans.as_deref().map_or(0.0, pushdown_cost);
+    let scanned = Vec::from_iter(scans.iter().flatten().filter(|scan| scan.scans_lake).map(|scan| scan.table));
     let verdict = match scans {
         _ if !may_be_short => Verdict::PushDown { except: Vec::new() },
         _ if gucs::indexes::forced_plan() != ForcedPlan::Off => Verdict::Short,
         Some(scans) => judge(&scans, cost),
         None => Verdict::PushDown { except: Vec::new() },
     };
-    match verdict {
-        Verdict::Short => {
-            Trial { planned, is_short: true, pushdown_cost, indexed_tables: List::EMPTY, partitions: List::EMPTY }
-        }
-        Verdict::PushDown { except } => {
-            // SAFETY: the list is new, and holds OIDs.
-            let list = |tables: Vec<pg_sys::Oid>| unsafe { List::new(node::oid_list(tables)) };
-            let indexed_tables = list(except.into_iter().map(pg_sys::Oid::from).collect());
-            Trial {
-                planned,
-                is_short: false,
-                pushdown_cost,
-                indexed_tables,
-                partitions: list(partitions::since(mark.0, with_indexes)),
-            }
-        }
-    }
+    let Verdict::PushDown { except } = verdict else {
+        return Trial { planned, is_short: true, pushdown_cost, tables: Tables::default() };
+    };
+    // SAFETY: the list is new, and holds OIDs.
+    let list = |tables: Vec<pg_sys::Oid>| unsafe { List::new(node::oid_list(tables)) };
+    let [indexed, scanned] = [except, scanned].map(|tables| list(tables.into_iter().map(pg_sys::Oid::from).collect()));
+    let tables = Tables { indexed, scanned, partitions: list(partitions::since(mark.0, with_indexes)) };
+    Trial { planned, is_short: false, pushdown_cost, tables }
 }
