@@ -91,3 +91,33 @@ def test_rows_that_were_stored_while_the_table_was_a_heap_are_found(db):
     db.execute("INSERT INTO h VALUES (1, '', now())")
     db.execute("CALL coldfront.tier_table('h', time_column => 'ts', hot_period => '30 days')")
     assert db.execute("SELECT id FROM h WHERE ctid IS NOT NULL").fetchall() == [(1,)]
+
+
+def test_a_copy_of_a_template_with_the_oid_of_a_dropped_one_has_its_rows(bare):
+    with bare.connect() as db:
+        db.execute("CREATE DATABASE original")
+        with bare.connect(dbname="original") as original:
+            original.execute("""CREATE EXTENSION IF NOT EXISTS coldfront;
+                                CREATE TABLE t AS SELECT repeat('x', 1800) AS pad, now() AS ts FROM generate_series(1, 400)""")
+            original.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')")
+            original.execute("CALL coldfront.archive_now('t')")
+        for _ in range(2):
+            db.execute("CREATE DATABASE staging TEMPLATE original OID 90000")
+            with bare.connect(dbname="staging") as staging:
+                assert staging.execute("SELECT count(ctid) FROM t").fetchone() == (400,)
+                staging.execute("DELETE FROM t")
+                wait_until("the pages to be skipped", lambda: pages_read(staging, "SELECT ctid FROM t") < 50)
+            db.execute("DROP DATABASE staging (FORCE)")
+
+
+def test_the_drain_worker_reads_a_backlog_only_to_drain_it():
+    settings = {"autovacuum": "off", "coldfront.drain_ms": "200ms"}
+    with Bare(SCRATCH / f"dead-pages-worker-{os.getpid()}", **settings) as bare, bare.connect() as db:
+        db.execute("CREATE TABLE t (pad text) USING iceberg")
+        db.execute(f"INSERT INTO t SELECT repeat('x', 1800) FROM generate_series(1, {ROWS})")
+
+        def rows_read():
+            return db.execute("SELECT seq_tup_read FROM pg_stat_user_tables WHERE relid = 't'::regclass").fetchone()[0]
+
+        wait_until("the worker to report its drain", lambda: rows_read() >= ROWS)
+        assert rows_read() < 2 * ROWS

@@ -154,12 +154,6 @@ pub fn for_each_in_live_pages(
     Ok(())
 }
 
-/// Finds the pages that drains have emptied, so that no statement has to. The caller has locked the table.
-pub fn find_dead_pages(table: pg_sys::Oid) {
-    let scan = |table: Rel<'_>| xact::with_newest_snapshot(|newest| for_each_in_live_pages(table, newest, |_| Ok(())));
-    _ = catalog::with_relation(table, pg_sys::NoLock, scan);
-}
-
 /// Inserts a row without index entries. The result has its TID, and its size before any value was toasted.
 ///
 /// # Safety

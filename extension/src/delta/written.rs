@@ -2,13 +2,13 @@
 
 use std::cell::RefCell;
 
-use pgrx::pg_sys::Oid;
+use pgrx::pg_sys::{self, Oid};
 
 use super::{heap_part, search, shmem};
 use crate::{
     catalog::{registry, table::Table},
     engine::session,
-    pg::{catalog, locks},
+    pg::{catalog, handles::Rel, locks, xact},
 };
 
 thread_local! {
@@ -63,13 +63,25 @@ pub fn content(delta: Oid) -> Content {
     let Some(table) = entry.map(|entry| Table::describe(entry, None)).filter(|table| table.is_on_path_wal) else {
         return Content::Nothing;
     };
-    match heap_part::awaiting_drain(delta) {
-        Some(part) if !locks::try_relation_to_read(part) => return Content::Unknown,
-        Some(part) => heap_part::find_dead_pages(part),
-        None => {}
+    if !try_to_lock(delta) {
+        return Content::Unknown;
     }
     match shmem::owes_mark(delta) || search::awaits_drain(delta) {
         true => Content::Rows(pgrx::spi::quote_qualified_identifier(&table.schema, &table.table)),
         false => Content::Nothing,
+    }
+}
+
+/// Finds the pages that drains have emptied, so that no statement has to. It also reads all rows that await a drain.
+pub fn find_dead_pages(delta: Oid) {
+    if try_to_lock(delta)
+        && catalog::relation_kind(delta) != 0
+        && let Some(part) = heap_part::awaiting_drain(delta)
+        && Table::of(part).is_some_and(|table| table.is_on_path_wal)
+    {
+        let scan = |part: Rel<'_>| {
+            xact::with_newest_snapshot(|newest| heap_part::for_each_in_live_pages(part, newest, |_| Ok(())))
+        };
+        _ = catalog::with_relation(part, pg_sys::NoLock, scan);
     }
 }

@@ -70,6 +70,16 @@ pub fn transaction_counters() -> *mut TransamVariablesData {
     unsafe { TransamVariables }
 }
 
+/// Whether `old_snapshot_threshold` is in effect, which PostgreSQL 17 removed. A scan then learns only by reading a page that it
+/// has lost rows of its snapshot.
+pub fn prunes_rows_of_old_snapshots() -> bool {
+    // SAFETY: the setting cannot change after the server has started.
+    #[cfg(feature = "pg16")]
+    return unsafe { pg_sys::old_snapshot_threshold } >= 0;
+    #[cfg(not(feature = "pg16"))]
+    return false;
+}
+
 /// Returns the ID of the process that runs a transaction, unless it is a prepared one.
 pub fn process_of(transaction: pg_sys::VirtualTransactionId) -> Option<i32> {
     #[cfg(feature = "pg16")]

@@ -17,10 +17,11 @@ use std::{
 use pgrx::{
     PGRXSharedMemory, PgAtomic,
     itemptr::item_pointer_get_both,
-    pg_sys::{self, BlockNumber, ScanOptions},
+    pg_sys::{self, BlockNumber, ScanOptions, SysCacheIdentifier},
 };
 
 use super::{
+    compat,
     handles::{Rel, Slot, Snapshot},
     interrupts, io, predicate, process, tuples, xact,
 };
@@ -59,19 +60,28 @@ pub fn note_row(table: Rel<'_>, at: pg_sys::ItemPointerData) {
     }
 }
 
+/// Returns the transaction that wrote the current version of a catalog row, and the position of that version.
+fn row_version(cache: SysCacheIdentifier::Type, oid: pg_sys::Oid) -> Option<[u32; 3]> {
+    // SAFETY: both callers name a cache whose key is an OID, and the row is pinned until it is released.
+    unsafe {
+        let row = pg_sys::SearchSysCache1(cache as i32, oid.into()).as_mut()?;
+        let (xmin, (block, offset)) = ((*row.t_data).t_choice.t_heap.t_xmin, item_pointer_get_both(row.t_self));
+        pg_sys::ReleaseSysCache(row);
+        Some([xmin.into_inner(), block, offset.into()])
+    }
+}
+
 /// Returns the tag of a table's first extent. It depends on the version of the table's row in `pg_class`, which changes with its
-/// file and with its access method. While it is a heap table, nobody notes its rows.
+/// file and with its access method. While it is a heap table, nobody notes its rows. Nor does `CREATE DATABASE`, which can
+/// give a new copy of a template the OID of a dropped one, so that only its row in `pg_database` differs.
 fn first_tag(table: Rel<'_>) -> Option<u64> {
-    // SAFETY: the row is pinned until it is released.
-    let (xmin, (block, offset)) = unsafe {
-        let class = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.oid().into()).as_mut()?;
-        let version = ((*class.t_data).t_choice.t_heap.t_xmin.into_inner(), item_pointer_get_both(class.t_self));
-        pg_sys::ReleaseSysCache(class);
-        version
-    };
-    let file = table.read(|table| table.rd_locator.relNumber);
-    let identity = [process::database().to_u32(), table.oid().to_u32(), file.to_u32(), xmin, block, offset.into()];
-    Some(io::hash(&identity.map(u32::to_le_bytes).concat()))
+    let (database, file) = (process::database(), table.read(|table| table.rd_locator.relNumber));
+    let identity = [
+        [database, table.oid(), file].map(|oid| oid.to_u32()),
+        row_version(SysCacheIdentifier::DATABASEOID, database)?,
+        row_version(SysCacheIdentifier::RELOID, table.oid())?,
+    ];
+    Some(io::hash(identity.map(|part| part.map(u32::to_le_bytes)).as_flattened().as_flattened()))
 }
 
 fn tag_of(first_tag: u64, extent: u32) -> u64 {
@@ -132,6 +142,7 @@ impl LivePages {
             && table.class().relam != pg_sys::HEAP_TABLE_AM_OID
             && snapshot.is_mvcc()
             && !predicate::is_tracked(snapshot)
+            && !compat::prunes_rows_of_old_snapshots()
             && !xact::is_on_standby();
         let first_tag = may_skip.then(|| first_tag(table)).flatten();
         let mut pages = Self { scan, first_tag, unseen, later_ranges: Default::default() };

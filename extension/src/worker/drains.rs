@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     catalog::{embedded, lake_summary, table::Table},
-    delta::{self, shmem},
+    delta::{
+        self, shmem,
+        written::{self, Content},
+    },
     engine::transaction,
     error::OrRaise,
     gucs,
@@ -96,7 +99,14 @@ fn drain_all(visit: &Visit) -> Outcome {
         if BackgroundWorker::sigterm_received() {
             return Outcome::Failed;
         }
-        let Some(relation) = BackgroundWorker::transaction(|| visit.inspect(delta)) else { continue };
+        let relation = match BackgroundWorker::transaction(|| visit.inspect(delta)) {
+            Content::Rows(relation) => relation,
+            Content::Unknown => continue,
+            Content::Nothing => {
+                find_dead_pages(delta);
+                continue;
+            }
+        };
         let is_urgent = shmem::urgent_here().contains(&delta);
         if shmem::can_wait(delta) || (gucs::drain_every().is_none() && !is_urgent) {
             continue;
@@ -115,6 +125,9 @@ fn drain_all(visit: &Visit) -> Outcome {
             Some(Err(error)) => report(&relation, &begun, &error),
             None => Outcome::InUse,
         };
+        if outcome == Outcome::Done {
+            find_dead_pages(delta);
+        }
         // A table that cannot be drained remains the oldest, and must not use up the turns of the others.
         shmem::count_small_drains(usize::from(is_small && outcome == Outcome::Done));
         worst = worst.max(outcome);
@@ -123,7 +136,12 @@ fn drain_all(visit: &Visit) -> Outcome {
     worst
 }
 
-/// Runs work that may wait for the engine. Returns `None` if it was canceled because DDL or DROP DATABASE waited for it.
+/// Only for a table without a backlog. If it fails, the next scan does the same work.
+fn find_dead_pages(delta: pg_sys::Oid) {
+    _ = giving_way(|| BackgroundWorker::transaction(|| written::find_dead_pages(delta)));
+}
+
+/// Runs work that may take long or wait for the engine. Returns `None` if it was canceled because DDL or DROP DATABASE waited for it.
 fn giving_way<T>(work: impl FnOnce() -> T + UnwindSafe) -> Option<Result<T, Box<CaughtError>>> {
     let outcome = yielding::run(yielding::To::ExclusiveLocks, || {
         PgTryBuilder::new(|| Ok(work()))

@@ -51,15 +51,15 @@ impl Visit {
         Some(Self { deltas, is_sweep, began, is_provisional })
     }
 
-    /// Runs in a transaction. Returns the name of the delta's table if it should be drained.
-    pub fn inspect(&self, delta: Oid) -> Option<String> {
+    /// Runs in a transaction.
+    pub fn inspect(&self, delta: Oid) -> Content {
         let content = written::content(delta);
         match (&content, self.began) {
             (Content::Nothing, Some(began)) => shmem::note_idle(delta, began),
             (Content::Nothing, None) => {}
             (Content::Unknown | Content::Rows(_), _) => shmem::note_written(delta),
         }
-        if let Content::Rows(relation) = content { Some(relation) } else { None }
+        content
     }
 
     /// Records that all deltas have been inspected.
