@@ -64,6 +64,13 @@ def test_files_and_positions_are_fetched_only_for_system_columns(db):
     assert "filename" not in plain["Engine SQL"] and plain["Engine Bytes"] * 5 < with_tids["Engine Bytes"]
 
 
+def test_a_scan_that_may_stop_early_does_not_read_all_tombstones(db):
+    db.execute("SET coldfront.force_plan = 'scan'; DELETE FROM t WHERE id > 100 AND random() < 2")
+    scan = scan_of(db, "SELECT id FROM t LIMIT 1")
+    assert scan["Actual Rows"] == 1 and "filename" in scan["Engine SQL"]
+    assert db.execute("SELECT id FROM t LIMIT 200").rowcount == 100
+
+
 @pytest.mark.parametrize("plan", ["scan", "index"])
 def test_rows_without_tids_have_the_values_of_a_heap(db, plan):
     db.execute(f"SET coldfront.force_plan = '{plan}'")

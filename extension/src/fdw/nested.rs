@@ -38,6 +38,8 @@ pub struct Nested {
     pub work: Option<Work>,
     /// Nothing asks for the ID or a system column of a row, or uses its values after the next one has been fetched.
     pub needs_only_values: bool,
+    /// The caller may want only the first rows. The scan then looks up their tombstones, and does not send all of them first.
+    pub may_stop_early: bool,
 }
 
 thread_local! {

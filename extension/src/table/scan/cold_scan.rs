@@ -157,6 +157,7 @@ impl ColdScan {
                 is_complete: (1..=count as i16).all(request.needs),
                 needs_only_values: request.nested.needs_only_values,
                 has_ids: !request.nested.needs_only_values
+                    || request.nested.may_stop_early
                     || !matches!(sorting, Sorting::InBatches(Order { first_batch: 0, .. })),
                 batches: None,
             };

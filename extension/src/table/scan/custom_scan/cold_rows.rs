@@ -302,7 +302,7 @@ impl ColdRows {
     fn query(&mut self, (node, plan): (TableScan, &Plan), lake: &Rc<Lake>, returned: RowSet) -> Result<Phase> {
         let (table, estate) = (node.table(), node.estate());
         let snapshot = self.latest.unwrap_or(estate.snapshot());
-        let mut nested = self.nested.clone();
+        let mut nested = Nested { may_stop_early: plan.may_stop_early, ..self.nested.clone() };
         // With IDs, a query that is repeated looks up the tombstones of its rows, and need not send all of them each time.
         nested.needs_only_values &= returned.is_empty() && self.batches.is_none() && !self.has_run_query;
         self.has_run_query = true;

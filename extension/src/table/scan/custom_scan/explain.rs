@@ -75,6 +75,7 @@ pub fn cold_rows((node, plan): (TableScan, &Plan), cold: &ColdRows, output: &Out
         // SAFETY: the request has new parameters and the snapshot of the executor.
         let explain = |mut request: Request| unsafe {
             request.nested.needs_only_values = needs_only_values((node, plan));
+            request.nested.may_stop_early = plan.may_stop_early;
             ColdScan::explain(&lake, &request, order, out)
         };
         // SAFETY: the output is appended to a buffer that exists already.
