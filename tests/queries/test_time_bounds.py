@@ -109,3 +109,15 @@ def test_an_infinite_hot_row_is_compared_by_postgres(db):
     with db.transaction(force_rollback=True):
         db.execute("INSERT INTO events VALUES (-1, NULL, 'infinity', now()), (-2, NULL, '-infinity', now())")
         assert db.execute(query.format("events")).fetchone() == (2,)
+
+
+@pytest.mark.parametrize(("kind", "other"), list(itertools.product(TYPES.values(), repeat=2)))
+def test_the_infinite_values_of_a_function_are_compared_as_in_postgres(db, kind, other):
+    rows = f"SELECT unnest(ARRAY['-infinity', '2020-01-01', 'infinity']::{kind}[]) AS t"
+    values = [f"{other} 'infinity'", f"{other} '-infinity'", f"current_setting('test.bound')::{other}"]
+    tests = [test.format(value) for value in values for test in ["t = {}", "t <= {}", "t >= {}", "NOT (t < {})", "t = ANY (ARRAY[{}])"]]
+    db.execute("SET test.bound = 'infinity'")
+    for test in [*tests, "t > date '5874897-12-31'"]:
+        found, expected = (db.execute(f"SELECT t::text FROM {source} WHERE {test} ORDER BY 1").fetchall() for source in (
+            f"coldfront.typed_query($${rows}$$) AS x (t {kind})", f"({rows}) AS x"))
+        assert found == expected, test

@@ -5,11 +5,11 @@ use coldfront_core::{
     numeric, quote,
     types::ColumnType,
 };
-use pgrx::pg_sys::Datum;
+use pgrx::pg_sys::{self, Datum, Oid};
 
 use crate::{
     error::{Error, Result},
-    pg::io,
+    pg::{io, types},
 };
 
 // The lake stores no infinite dates or timestamps, and the engine cannot search for one in a table that is partitioned
@@ -107,6 +107,24 @@ pub fn is_exact(ty: ColumnType, value: Datum) -> bool {
         ColumnType::Float8 => value.value() as u64 != (-0.0_f64).to_bits(),
         _ => true,
     }
+}
+
+/// Whether a value is a date or timestamp that is sent as a finite substitute, or an array with one. Raw engine SQL can return
+/// infinite values, which do not equal that substitute.
+///
+/// # Safety
+/// The value has this type.
+pub unsafe fn has_infinity(type_oid: Oid, value: Datum) -> bool {
+    let element = Some(types::element(types::base(type_oid))).filter(|element| *element != Oid::INVALID);
+    let ty = match types::base(element.unwrap_or(type_oid)) {
+        pg_sys::DATEOID => ColumnType::Date,
+        pg_sys::TIMESTAMPOID => ColumnType::Timestamp,
+        pg_sys::TIMESTAMPTZOID => ColumnType::Timestamptz,
+        _ => return false,
+    };
+    // SAFETY: only an array has a time as its element type.
+    let values = if element.is_some() { unsafe { io::array_elements(value) } } else { vec![Some(value)] };
+    values.into_iter().flatten().any(|value| !is_exact(ty, value))
 }
 
 /// Whether [`is_exact`] holds for all values of a type.

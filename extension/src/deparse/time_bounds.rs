@@ -5,8 +5,8 @@
 //! the comparison. That is not always one range: a local time that a change of the clock has skipped is taken for a later
 //! instant than the times that follow it.
 //!
-//! The result can change only at a few values, and PostgreSQL's own operator is asked at each of them. The engine holds no
-//! infinite values.
+//! The result can change only at a few values, and PostgreSQL's own operator is asked at each of them. The lake holds no
+//! infinite values. The rows of a function can, so PostgreSQL compares those.
 
 use coldfront_core::{
     epoch::{DAY_MICROS, EPOCH_MICROS},
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     constants::Known,
-    expression::{Expr, Shippable},
+    expression::{Expr, Shippable, not_shippable},
     literal,
     statement::Statement,
     template::{Piece, Template},
@@ -71,6 +71,9 @@ impl<'a> Statement<'a> {
     /// Deparses a comparison that [`parts`] accepts, unless its column stands for a computation.
     pub fn compare_with_time_bound(&mut self, call: Tree<'a, pg_sys::OpExpr>, at: usize) -> Option<Shippable<Expr>> {
         let (column, operator, value) = parts(call)?;
+        if !self.function_columns.is_empty() {
+            return Some(not_shippable("a comparison of different date and time types"));
+        }
         let (column_type, value_type, known) = (time_type(column)?, time_type(value)?, self.as_known(value)?);
         let column = self.expression(column, at).ok()?.sql;
         let [Piece::Text(text)] = column.pieces() else { return None };

@@ -18,6 +18,7 @@ use pgrx::{
 use crate::{
     catalog::registry,
     deparse::{
+        literal,
         statement::value_type,
         table_scan::TableScan,
         template::{Piece, When},
@@ -76,27 +77,50 @@ pub extern "C-unwind" fn push_conditions(
         names.iter().map(|name| name.expect_kind::<pg_sys::String>().sval()).collect(),
     );
     let (build, mut parts) = (root.builder(), Vec::new());
+    // SAFETY: all parts and pieces are texts.
+    let concatenate = |left, right| unsafe { build.call(pg_sys::F_TEXTCAT, pg_sys::TEXTOID, &[left, right]) };
     for restriction in rel.baserestrictinfo() {
         let clause = restriction.clause();
         if !restriction.pseudoconstant()
             && !depends_on_plan(clause)
+            && !clause.has_node(is_infinite_constant)
             && let Ok(sql) = scan.clause(clause)
             && let Some(pieces) =
                 sql.pieces().iter().map(|piece| as_text(build, piece, scan.values())).collect::<Option<Vec<_>>>()
+            && let Some(text) = pieces.into_iter().reduce(concatenate)
         {
             parts.push(build.text(if parts.is_empty() { "(" } else { " AND (" }));
-            parts.extend(pieces);
+            parts.push(or_true(build, text));
             parts.push(build.text(")"));
         }
     }
     // SAFETY: all parts are texts, and so is the argument that they replace.
     unsafe {
-        let concatenate = |left, right| build.call(pg_sys::F_TEXTCAT, pg_sys::TEXTOID, &[left, right]);
         if let Some(condition) = parts.into_iter().reduce(concatenate) {
             (*call.as_ptr()).args =
                 node::list([source.as_ptr(), pg_sys::eval_const_expressions(root.as_ptr(), condition.as_ptr())]);
         }
     }
+}
+
+fn is_infinite_constant(found: Tree) -> bool {
+    found.downcast::<pg_sys::Const>().is_some_and(|constant| {
+        // SAFETY: the value has the type of its constant.
+        constant.datum().is_some_and(|value| unsafe { literal::has_infinity(constant.consttype(), value) })
+    })
+}
+
+/// The SQL of a condition is NULL if one of its values is infinite. The engine then lets all rows pass.
+fn or_true<'a>(build: Builder<'a>, sql: Tree<'a>) -> Tree<'a> {
+    let coalesce = pg_sys::CoalesceExpr {
+        coalescetype: pg_sys::TEXTOID,
+        coalescecollid: pg_sys::DEFAULT_COLLATION_OID,
+        args: build.list([sql, build.text("TRUE")]).as_ptr(),
+        location: -1,
+        ..Default::default()
+    };
+    // SAFETY: both arguments are texts.
+    unsafe { build.make(coalesce) }.node()
 }
 
 /// Returns an expression that yields the SQL of a piece when the statement runs.

@@ -11,7 +11,7 @@ use pgrx::{
 use super::engine::{quoted_path, read_scope};
 use crate::{
     convert::{self, read, target::Target},
-    deparse::{expression::NUMERIC_TEXT, statement::value_type},
+    deparse::{expression::NUMERIC_TEXT, literal, statement::value_type},
     engine::{heap_catalog, query::collect},
     error::{Error, OrRaise, Result},
     pg::{call::Call, catalog, handles::Descriptor, io, types},
@@ -134,12 +134,20 @@ fn literal_type(type_oid: pg_sys::Oid) -> ColumnType {
     })
 }
 
-/// Renders a run-time value of a condition.
+fn has_infinity(value: &AnyElement, info: Call<'_>) -> bool {
+    // SAFETY: both callers pass their first argument.
+    unsafe { literal::has_infinity(info.argument_type(0), value.datum()) }
+}
+
+/// Renders a run-time value of a condition. Returns NULL if only PostgreSQL can compare with it.
 #[pg_extern]
-fn _engine_literal(value: Option<AnyElement>, info: Call<'_>) -> String {
+fn _engine_literal(value: Option<AnyElement>, info: Call<'_>) -> Option<String> {
+    if value.as_ref().is_some_and(|value| has_infinity(value, info)) {
+        return None;
+    }
     let ty = literal_type(info.argument_type(0));
     // SAFETY: the type is that of the argument.
-    unsafe { fill::render(value.map(|value| value.datum()), ty) }.or_raise()
+    Some(unsafe { fill::render(value.map(|value| value.datum()), ty) }.or_raise())
 }
 
 #[pg_extern]
@@ -148,12 +156,15 @@ fn stored_text(value: AnyElement, info: Call<'_>) -> String {
     unsafe { convert::printed_text::Printer::new(info.argument_type(0)).print(value.datum(), "") }.or_raise()
 }
 
-/// Renders an array as the list of an IN condition.
+/// Renders an array as the list of an IN condition. Returns NULL as [`_engine_literal`] does.
 #[pg_extern]
-fn _engine_list(array: Option<AnyElement>, info: Call<'_>) -> String {
+fn _engine_list(array: Option<AnyElement>, info: Call<'_>) -> Option<String> {
+    if array.as_ref().is_some_and(|array| has_infinity(array, info)) {
+        return None;
+    }
     let element = types::element(types::base(info.argument_type(0)));
     // SAFETY: the argument is declared as an array.
     let values = array.map_or(vec![None], |array| unsafe { io::array_elements(array.datum()) });
     // SAFETY: the type is that of the elements.
-    unsafe { fill::list(&values, literal_type(element)) }.or_raise()
+    Some(unsafe { fill::list(&values, literal_type(element)) }.or_raise())
 }
