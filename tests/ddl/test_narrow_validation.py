@@ -79,6 +79,13 @@ def test_the_same_rows_fail(t, statement, sqlstate):
     assert outcome(t, statement) == sqlstate
 
 
+@pytest.mark.parametrize(("predicate", "sqlstate"), [("x < y", "42P22"), ("js = js", "42883"), ("x < y COLLATE \"C\"", None)])
+def test_a_comparison_can_fail(t, predicate, sqlstate):
+    columns = 'id int, x text COLLATE "C", y text COLLATE "POSIX", js json[]'
+    compared = Twins(t.db, "compared").create(columns, "VALUES (1, 'a', 'b', ARRAY[json '1'])")
+    assert outcome(compared, f"CREATE INDEX ON @ (id) WHERE {predicate}") == sqlstate
+
+
 def test_a_check_with_a_function_reads_and_tests_each_row_once(shop, t):
     t.db.execute("CREATE SEQUENCE calls")
     with shop.counting() as work:
