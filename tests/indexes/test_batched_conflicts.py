@@ -65,6 +65,33 @@ def test_a_sequence_is_read_ahead_only_if_nothing_can_notice(shop, db):
     assert requests(shop, t, f"{INSERT} LIMIT 100 ON CONFLICT DO NOTHING RETURNING n, lastval()") > 50
 
 
+@pytest.mark.parametrize(
+    ("before", "statement"),
+    [
+        ("", "WITH i AS ({} RETURNING n) SELECT n, lastval() FROM i"),
+        ("", "{} RETURNING n, (SELECT lastval() WHERE n > 0)"),
+        ("", "{} RETURNING n, drawn(n)"),
+        ("", "{} RETURNING n::newest"),
+        ("ALTER TABLE @ ADD CHECK (n = lastval()) NOT VALID", "{} RETURNING n"),
+        ("CREATE VIEW @_new AS SELECT * FROM @ WHERE n = lastval() WITH CHECK OPTION", "{} RETURNING n"),
+        ("ALTER TABLE @ ADD m bigint GENERATED ALWAYS AS (drawn(n)) STORED", "{} RETURNING n, m"),
+        ("CREATE INDEX ON @ ((1 / (n >= drawn(n))::int))", "{} RETURNING n"),
+        ("CREATE TRIGGER late AFTER INSERT ON @ FOR EACH ROW WHEN (NEW.n <> lastval()) EXECUTE FUNCTION fail()", "{} RETURNING n"),
+    ],
+)
+def test_code_between_two_rows_sees_the_number_of_its_row(db, before, statement):
+    with db.transaction(force_rollback=True):
+        db.execute("CREATE DOMAIN newest AS int CHECK (VALUE = lastval())")
+        db.execute("CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END'")
+        body = "BEGIN RETURN CASE WHEN $1 > 0 THEN lastval() ELSE 0 END; END"
+        db.execute(f"CREATE FUNCTION drawn(int) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS '{body}'")
+        t = Twins(db, "drawing").create("id int PRIMARY KEY, n serial", "SELECT generate_series(1, 60, 2), 0")
+        if before:
+            t.both(before)
+        target = "@_new" if "VIEW" in before else "@"
+        t.compare(statement.format(f"INSERT INTO {target} (id) SELECT i FROM generate_series(60, 1, -1) AS i ON CONFLICT DO NOTHING"))
+
+
 def test_a_trigger_that_changes_the_keys(shop, db):
     db.execute("CREATE FUNCTION pg_temp.shift() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.id := NEW.id + 1; RETURN NEW; END'")
     trigger = "CREATE TRIGGER shift BEFORE INSERT ON @ FOR EACH ROW EXECUTE FUNCTION pg_temp.shift()"

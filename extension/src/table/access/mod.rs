@@ -3,6 +3,7 @@
 //! A callback receives only a TID or a slot. If the TID is that of a row in the heap part, the callback calls heap's own
 //! routine. Otherwise it acts on a cold row, which cannot be changed in its file and gets a tombstone instead.
 
+mod between_rows;
 pub(super) mod bypass;
 pub(super) mod cold_row;
 pub mod executor_start;

@@ -11,14 +11,13 @@ use std::{
 
 use pgrx::pg_sys::{self, Datum, ModifyTableState, OnConflictAction};
 
-use super::statement;
+use super::{
+    between_rows::{self, Code},
+    statement,
+};
 use crate::{
     error::Result,
-    pg::{
-        catalog,
-        tree::{Tree, Walk},
-        triggers, xact,
-    },
+    pg::{catalog, tree::Tree, xact},
     table::{
         index_key::Key,
         indexes::keys::{
@@ -115,7 +114,7 @@ impl Search {
         // SAFETY: the source has an output of the right type for each attribute.
         let found =
             unsafe { batches::conflicts((lake, key, state), remembers, &mut self.conflicts.borrow_mut(), upcoming) }?;
-        // The engine has declined, or a trigger changes the keys.
+        // The engine has declined, or the keys are not those of the source.
         if found.is_none() && has_read_ahead.get() {
             self.patience.set(self.patience.get().saturating_mul(PATIENCE_GROWTH));
             self.single_keys.set(self.patience.get());
@@ -145,12 +144,12 @@ impl Search {
     }
 }
 
-/// Like COPY, this draws the numbers of a sequence early if nothing else in the statement could notice that.
+/// Nothing else in the statement may be able to notice it. Like COPY, this then draws the numbers of a sequence early.
 fn may_read_ahead(writer: Tree<ModifyTableState>, key: &Key) -> bool {
-    let (target, plan) = (writer.first_target().relation(), writer.plan_state().plan());
-    let may_draw_numbers = action(writer) == OnConflictAction::ONCONFLICT_NOTHING
-        && target.oid() == key.table.oid()
-        && triggers::of(target).is_none_or(|triggers| !triggers.trig_insert_before_row)
-        && !plan.expect_kind::<pg_sys::ModifyTable>().returning_lists().has_volatile_functions();
-    outer_rows::source_has_no_side_effects(writer, may_draw_numbers)
+    let code = between_rows::code(writer, key.table);
+    // Another partition could have other code.
+    let may_draw_numbers = code == Code::Inert
+        && action(writer) == OnConflictAction::ONCONFLICT_NOTHING
+        && writer.first_target().relation().oid() == key.table.oid();
+    code != Code::Any && outer_rows::source_has_no_side_effects(writer, may_draw_numbers)
 }
