@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use coldfront_program::indexes::{Indexes, Patience};
 use coldfront_program::table::Table;
 use coldfront_telemetry::label_value;
 use sqlx::postgres::PgConnection;
@@ -18,12 +19,24 @@ pub struct Work<'a> {
     pub connection: PgConnection,
     /// Until then, a step takes its exclusive locks without another wait for the readers of standbys.
     pub next_wait_for_readers: Option<Instant>,
+    /// All waits of the pass for the indexes of cold rows share this.
+    patience: Patience,
 }
 
 impl<'a> Work<'a> {
     pub async fn begin(table: Table, settings: &'a Settings) -> Result<Self> {
         let connection = db::connect_for(&table, settings).await?;
-        Ok(Self { table, settings, connection, next_wait_for_readers: None })
+        Ok(Self {
+            table,
+            settings,
+            connection,
+            next_wait_for_readers: None,
+            patience: Patience::new(settings.is_automatic),
+        })
+    }
+
+    pub async fn complete_indexes(&mut self, indexes: &Indexes) {
+        indexes.complete(&mut self.connection, &mut self.patience).await;
     }
 
     /// Records the duration of a phase.

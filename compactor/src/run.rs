@@ -11,7 +11,7 @@ use coldfront_lake::read::Cache;
 use coldfront_lake::store::{self, ErrorKind};
 use coldfront_lake::{LakeError, history};
 use coldfront_program::error::EXIT_FAILED;
-use coldfront_program::indexes::Indexes;
+use coldfront_program::indexes::{Indexes, Patience};
 use coldfront_program::table::Table;
 use coldfront_program::{output, standby};
 use coldfront_telemetry::label_value;
@@ -254,7 +254,8 @@ async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task,
             let outcome = compact::run(work, &policy, head).await?;
             // Before each commit, the engine has indexed the new files only for stored keys that it has recently read.
             if outcome.counts.iter().any(|(name, count)| *name == metrics::FILES_WRITTEN_TOTAL && *count > 0) {
-                Indexes::of(&work.relation.schema, &work.relation.table).complete(connection, args.is_automatic).await;
+                let mut patience = Patience::new(args.is_automatic);
+                Indexes::of(&work.relation.schema, &work.relation.table).complete(connection, &mut patience).await;
             }
             Ok(outcome)
         }

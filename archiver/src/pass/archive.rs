@@ -67,7 +67,8 @@ pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> R
 }
 
 async fn complete_indexes(work: &mut Work<'_>) {
-    Indexes::of(&work.table.schema, &work.table.name).complete(&mut work.connection, work.settings.is_automatic).await;
+    let indexes = Indexes::of(&work.table.schema, &work.table.name);
+    work.complete_indexes(&indexes).await;
 }
 
 /// Returns true if a concurrent change has outdated the attempt or the engine was lost. A lock timeout does not justify a

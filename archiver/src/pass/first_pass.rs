@@ -104,8 +104,9 @@ async fn run(tier: &mut Tier<'_, '_>) -> Result<End> {
         let (rows, percent): (i64, i64) = tier.step(what, PROGRESS, 0, None).await?;
         progress.advance(percent.abs_diff(std::mem::replace(&mut shown, percent)));
         // The engine indexes the cold rows while the server builds the indexes of the new heap.
-        let is_indexing = phase != "copying rows" && tier.step::<(bool,)>(what, sql::PREPARE_INDEXES, 0, None).await?.0;
+        let is_indexing = phase != "copying rows" && tier.cold_indexes(true).start(&mut tier.work.connection).await;
         match phase.as_str() {
+            // This wait has no limit. The old heap serves all statements meanwhile, and the new one would leave them to scan.
             "ready" if is_indexing => tokio::time::sleep(INDEX_POLL_INTERVAL).await,
             // A snapshot that is older than the new heap cannot read the table, so the long ones may end first. Others
             // have grown old during a long wait, which is therefore repeated.

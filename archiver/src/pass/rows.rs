@@ -4,7 +4,6 @@
 
 use std::time::Instant;
 
-use coldfront_program::indexes::Indexes;
 use coldfront_program::progress::Progress;
 use sqlx::postgres::types::Oid;
 
@@ -117,7 +116,8 @@ impl Tier<'_, '_> {
                 }
                 "rebuilding indexes" => {
                     self.reindex().await?;
-                    self.cold_indexes(true).complete(&mut self.work.connection, self.work.settings.is_automatic).await;
+                    let indexes = self.cold_indexes(true);
+                    self.work.complete_indexes(&indexes).await;
                     true
                 }
                 "done" if has_moved_rows => return Ok(End::Finished),
@@ -147,10 +147,6 @@ impl Tier<'_, '_> {
     async fn may_shrink_early(&mut self, shrunk_at: &mut i64) -> Result<bool> {
         let (moved,): (Option<i64>,) = self.step("recording the progress", sql::SHRINK_EARLY, *shrunk_at, None).await?;
         Ok(moved.inspect(|moved| *shrunk_at = *moved).is_some())
-    }
-
-    fn cold_indexes(&self, with_keys: bool) -> Indexes {
-        Indexes { table: self.name.clone(), with_keys }
     }
 
     async fn awaits_handover(&mut self) -> Result<bool> {
@@ -214,7 +210,7 @@ impl Tier<'_, '_> {
             unless_it_keeps_failing(self, async |tier| vacuum::run(tier, &options).await).await?;
         }
         if is_indexing {
-            indexes.complete(&mut self.work.connection, self.work.settings.is_automatic).await;
+            self.work.complete_indexes(&indexes).await;
         }
         Ok(true)
     }

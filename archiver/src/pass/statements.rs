@@ -59,7 +59,6 @@ pub const FIRST_PASS_ID: &str = "SELECT coldfront._first_pass_id($1)";
 pub const BEGIN_ROW_PASS: &str = "SELECT pass, in_phase FROM coldfront._begin_row_pass($1)";
 pub const ANALYZE_COLD_TIER: &str =
     "SELECT coldfront._for_owner(format('%I.%I', $1, $2)::regclass, '_analyze_cold_tier')";
-pub const PREPARE_INDEXES: &str = "SELECT coldfront._prepare_indexes($1)";
 
 // These are the steps of a pass over such a table. The third parameter is the number of the pass, and the fourth is a text.
 pub const FIRST_PASS_STEP: &str =

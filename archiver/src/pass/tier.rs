@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use coldfront_program::indexes::Indexes;
 use sqlx::postgres::types::Oid;
 use sqlx::{AssertSqlSafe, Postgres};
 
@@ -78,6 +79,10 @@ impl Tier<'_, '_> {
             Ok(row)
         })
         .await
+    }
+
+    pub fn cold_indexes(&self, with_keys: bool) -> Indexes {
+        Indexes { table: self.name.clone(), with_keys }
     }
 
     /// Leaves the writers that a step has blocked as much time as the step took. Returns whether the pass may continue.

@@ -13,6 +13,24 @@ const AUTOMATIC_WAIT: Duration = Duration::from_secs(60);
 const REQUESTED_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
+/// The time that a pass, a compaction or an erasure may still spend waiting for builds.
+pub struct Patience(Duration);
+
+impl Patience {
+    pub fn new(is_automatic: bool) -> Self {
+        Self(if is_automatic { AUTOMATIC_WAIT } else { REQUESTED_WAIT })
+    }
+
+    /// Returns how long to sleep in a wait that has lasted for `waited`, unless the time is used up.
+    fn pause(&self, waited: Duration) -> Option<Duration> {
+        (waited < self.0).then(|| (waited / 8).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1))
+    }
+
+    fn spend(&mut self, waited: Duration) {
+        self.0 = self.0.saturating_sub(waited);
+    }
+}
+
 /// A table whose indexes are wanted.
 pub struct Indexes {
     /// The name as SQL needs it.
@@ -39,11 +57,29 @@ impl Indexes {
         }
     }
 
-    /// Like [`Self::start`], and waits for the builds. `connection` must not be in a transaction.
-    pub async fn complete(&self, connection: &mut PgConnection, is_automatic: bool) {
-        let (began, limit) = (Instant::now(), if is_automatic { AUTOMATIC_WAIT } else { REQUESTED_WAIT });
-        while self.start(connection).await && began.elapsed() < limit {
-            tokio::time::sleep((began.elapsed() / 8).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)).await;
+    /// Like [`Self::start`], and waits for the builds while there is patience. `connection` must not be in a transaction.
+    pub async fn complete(&self, connection: &mut PgConnection, patience: &mut Patience) {
+        let began = Instant::now();
+        while self.start(connection).await
+            && let Some(pause) = patience.pause(began.elapsed())
+        {
+            tokio::time::sleep(pause).await;
         }
+        patience.spend(began.elapsed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_waits_share_the_time() {
+        let mut patience = Patience::new(true);
+        patience.spend(AUTOMATIC_WAIT / 2);
+        assert!(patience.pause(AUTOMATIC_WAIT / 4).is_some());
+        assert!(patience.pause(AUTOMATIC_WAIT / 2).is_none());
+        patience.spend(AUTOMATIC_WAIT);
+        assert!(patience.pause(Duration::ZERO).is_none());
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use coldfront_core::frame::Failure;
 use coldfront_core::sqlstate;
 use coldfront_lake::metadata::Loaded;
-use coldfront_program::indexes::Indexes;
+use coldfront_program::indexes::{Indexes, Patience};
 use coldfront_program::output;
 use sqlx::PgConnection;
 use sqlx::postgres::PgDatabaseError;
@@ -130,8 +130,9 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
         files::empty_caches(connection, target).await?;
     }
     record::finish(connection, &targets).await?;
+    let mut patience = Patience::new(false);
     for target in &targets {
-        Indexes { table: target.name.clone(), with_keys: false }.complete(connection, false).await;
+        Indexes { table: target.name.clone(), with_keys: false }.complete(connection, &mut patience).await;
     }
     notes.extend(limits(connection, table).await?);
     notes.push(format!("the deleted rows of {name} are erased"));
