@@ -141,6 +141,18 @@ def test_small_values_of_every_type_are_fetched_for_the_top_rows(db):
         compare(db, "narrow", f"SELECT t::text FROM (SELECT * FROM @ ORDER BY {order} LIMIT 40) t", "narrow_heap")
 
 
+def test_a_column_that_can_be_fetched_in_only_one_of_its_two_forms(db):
+    db.execute("""CREATE TABLE forms_heap AS SELECT id, (id % 99 / 100.0)::numeric(2,2) AS p, ARRAY[repeat(md5(id::text), 10), 'b'] AS tags
+                    FROM generate_series(1, 9000) id;
+                  CREATE TABLE forms USING iceberg AS TABLE forms_heap""")
+    db.execute("SELECT coldfront.drain('forms'); ANALYZE forms")
+    for query in (
+        "SELECT count(tags), max(array_to_string(tags, ',')), sum(cardinality(tags)) FROM @ WHERE id = 5",
+        "SELECT p, pt FROM (SELECT id, p, p::text AS pt FROM @ ORDER BY id LIMIT 2) x",
+    ):
+        compare(db, "forms", query, "forms_heap")
+
+
 def test_neighbors_that_are_far_larger_than_the_average_are_fetched_in_parts(db):
     db.execute("""CREATE TABLE skewed_heap AS SELECT i, i % 2 AS odd, i || repeat('x', CASE WHEN i BETWEEN 100 AND 140 THEN 1000000 ELSE 9 END) AS doc
                     FROM generate_series(1, 5000) i;

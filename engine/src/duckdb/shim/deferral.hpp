@@ -174,10 +174,16 @@ private:
 		for (idx_t level = path.size() - 1; level > 0; level--) {
 			columns = Follow(*path[level - 1], *path[level], std::move(columns), used);
 		}
-		for (auto &binding : path[0]->GetColumnBindings()) {
+		auto bindings = path[0]->GetColumnBindings();
+		// The scan makes a whole column NULL, so it must keep one that the fetch cannot fill in for every output.
+		for (auto &binding : bindings) {
 			auto found = columns.find(binding);
-			if (found != columns.end() && !used.count(found->second.column) &&
-			    cf_scan_can_defer(ScanOf(get), found->second, reduction)) {
+			if (found != columns.end() && !cf_scan_can_defer(ScanOf(get), found->second, reduction)) {
+				used.insert(found->second.column);
+			}
+		}
+		for (auto &binding : bindings) {
+			if (auto found = columns.find(binding); found != columns.end() && !used.count(found->second.column)) {
 				outputs.insert(*found);
 			}
 		}
