@@ -23,6 +23,7 @@ from conftest import SCRATCH
 from forced_plans import VARIANTS
 from peak import Peak
 from probe import fails, wait_for_engine
+from waiting import wait_until
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 LIMIT_MB = 256
@@ -313,7 +314,13 @@ def test_an_excess_fails_only_its_statement(t):
         with t.bounded("the aggregate", engine_mb=2 * LIMIT_MB):
             fails(t.db, """SELECT count(m) FROM (SELECT max((d || id) COLLATE "C") AS m FROM t GROUP BY id) AS q""", "53200")
     assert wait_for_engine(t.bare).pid == engine
+    wait_until("the engine has returned the memory", lambda: psutil.Process(engine).memory_info().rss < LIMIT_MB << 20)
     t.compare(DIGEST)
+
+
+def test_a_fetched_value_that_a_join_repeats(t):
+    t.create("text", "CASE id WHEN 1 THEN repeat('terms ', 70000) ELSE rpad(id::text, 300, 'ab') END", 5000)
+    t.compare("SELECT sum(hash_record_extended(q, 0)) FROM (SELECT a.n, b.d FROM @ a JOIN @ b ON a.n = b.n WHERE b.id = 1 LIMIT 2000) q")
 
 
 def test_a_function_without_memory_for_its_result_does_not_end_the_engine(t):

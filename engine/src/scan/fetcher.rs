@@ -186,8 +186,7 @@ impl Fetcher {
             }
             let Some(buffers) = decoded? else { return Ok(None) };
             for (column, buffer) in columns.iter().zip(buffers) {
-                bytes += buffer.len();
-                add_column(&mut fetched, column.output, buffer, found);
+                bytes += add_column(&mut fetched, column.output, buffer, found);
             }
             if bytes > BATCH_MAX_BYTES && rows > 1 {
                 return Ok(None);
@@ -218,17 +217,20 @@ impl Fetcher {
     }
 }
 
-/// Gives the rows of a row group their values of one column. A join may have repeated a row.
-fn add_column(fetched: &mut Fetched, output: usize, buffer: Vec<u8>, found: &[(u64, usize)]) {
-    let (mut values, number) = (Values(&buffer), fetched.buffers.len());
+/// Gives the rows of a row group their values of one column. Returns their size, in which a row that a join has repeated
+/// counts each time, because later operators copy each of its values.
+fn add_column(fetched: &mut Fetched, output: usize, buffer: Vec<u8>, found: &[(u64, usize)]) -> usize {
+    let (mut values, number, mut bytes) = (Values(&buffer), fetched.buffers.len(), 0);
     for same in found.chunk_by(|a, b| a.0 == b.0) {
         let Some(value) = values.next().expect("each row was decoded") else { continue };
         let end = buffer.len() - values.0.len();
         let of_row =
             |&(_, row): &(u64, usize)| FetchedValue { output, row, buffer: number, bytes: end - value.len()..end };
         fetched.values.extend(same.iter().map(of_row));
+        bytes += value.len() * same.len();
     }
     fetched.buffers.push(buffer);
+    bytes
 }
 
 impl Deferral for Fetcher {
