@@ -13,6 +13,7 @@ use crate::{
     catalog::relocation,
     convert::text_rows,
     error::{Error, Result},
+    pg::xact,
 };
 
 /// Runs a statement and collects about `limit` rows, converted by `convert`. Returns `None` if a query's result has
@@ -106,7 +107,7 @@ fn read_batches(
             s.release_snapshot(snapshot);
         } else if !is_query(sql) {
             // Only the engine knows which tables the statement wrote to.
-            s.txn.raw_writes += 1;
+            s.txn.raw_writes.push(xact::writing_command() + 1);
             s.txn.writes += 1;
             // Plans may rely on generated columns, which raw SQL does not compute.
             crate::pg::inval::discard_plans();
@@ -115,6 +116,8 @@ fn read_batches(
         Ok(stream)
     })?;
     if scope == Scope::Write && !is_query(sql) {
+        // As after a function's write to a heap table, each new snapshot sees it, even before the calling statement ends.
+        xact::see_last_command();
         copy_guard::check_raw_write()?;
     }
     if is_query(sql) && decoder.schema().is_some_and(|schema| !accepts(&schema)) {

@@ -49,8 +49,8 @@ pub struct Transaction {
     pub(super) dropped: Vec<TableRef>,
     /// Whether a request has failed or was interrupted. The engine may have completed it, so it must be undone.
     pub(super) has_failed_request: bool,
-    /// The number of writes by raw SQL, which may have changed any table.
-    pub(super) raw_writes: u32,
+    /// For each write by raw SQL, which may have changed any table, the lowest command ID of a snapshot that sees it. They ascend.
+    pub(super) raw_writes: Vec<u32>,
     /// The tables changed so far. Scans of them must see uncommitted rows.
     pub(super) dirty: Vec<Dirty>,
     /// The tables whose changed rows lie beyond the cutoff.
@@ -123,7 +123,7 @@ impl Transaction {
     }
 
     pub fn has_raw_writes(&self) -> bool {
-        self.raw_writes > 0
+        !self.raw_writes.is_empty()
     }
 
     /// Whether the engine holds changes that COMMIT must send to the lake.
@@ -183,7 +183,7 @@ impl Transaction {
     /// Returns what the transaction may have changed in a table that the engine reports as changed.
     pub fn write_to(&self, table: &TableRef) -> Write {
         let known = self.dirty.iter().find(|dirty| dirty.table == *table).map_or(Write::Rows, |dirty| dirty.write);
-        if self.raw_writes > 0 { known.max(Write::Rows) } else { known }
+        if self.has_raw_writes() { known.max(Write::Rows) } else { known }
     }
 
     /// Whether changes of the table go directly to the lake even on the write path `wal`.
@@ -278,7 +278,8 @@ impl Transaction {
     /// Returns how many changes to a table are visible to a snapshot with this command ID.
     pub fn changes_before(&self, table: &TableRef, command: u32) -> u32 {
         let changes = self.dirty.iter().filter(|dirty| dirty.table == *table).flat_map(|dirty| &dirty.visible_from);
-        self.raw_writes + changes.filter(|from| **from <= command).count() as u32
+        (self.raw_writes.partition_point(|from| *from <= command) + changes.filter(|from| **from <= command).count())
+            as u32
     }
 }
 

@@ -14,7 +14,7 @@ use super::{
 #[derive(Clone)]
 pub struct Savepoint {
     id: u32,
-    raw_writes: u32,
+    raw_writes: usize,
     dirty: Vec<Dirty>,
     unseen: usize,
     taken_over: usize,
@@ -28,7 +28,7 @@ impl Savepoint {
         let txn = &session.txn;
         Self {
             id,
-            raw_writes: txn.raw_writes,
+            raw_writes: txn.raw_writes.len(),
             dirty: txn.dirty.clone(),
             unseen: txn.unseen.len(),
             taken_over: txn.taken_over.len(),
@@ -54,7 +54,7 @@ impl Session {
         }
         txn.writes = request.writes;
         txn.generation = Generation::default();
-        txn.raw_writes = savepoint.raw_writes;
+        txn.raw_writes.truncate(savepoint.raw_writes);
         txn.dirty = savepoint.dirty;
         txn.unseen.truncate(savepoint.unseen);
         txn.created.truncate(savepoint.created);
