@@ -90,11 +90,13 @@ impl Lookups {
             let low = Key::bigint_at_least(attribute(POSITION), start);
             let high = Key::bigint_at_most(attribute(POSITION), start + rows as i64 - 1);
             let (exact, name) = (Key::bigint(attribute(POSITION), start), Key::text(attribute(FILE), file));
-            let keys: &[Key] = if rows == 1 { &[exact, name] } else { &[low, high, name] };
-            let (mut scan, mut entries) = (KeyScan::untracked(delta, Some(index), snapshot, keys), 0);
+            // Without a skip scan, the index reads the entries of all files in a window. A key for the file would hide that cost.
+            let keys = if rows == 1 { [exact, name] } else { [low, high] };
+            let (mut scan, mut entries) = (KeyScan::untracked(delta, Some(index), snapshot, &keys), 0);
             while let Some(row) = scan.next() {
                 entries += 1;
-                if self.wanted == Wanted::Stubs || is_tombstone(row) {
+                let is_in_file = row.bytes(attribute(FILE)) == Some(file.as_bytes());
+                if is_in_file && (self.wanted == Wanted::Stubs || is_tombstone(row)) {
                     let position = row.number(attribute(POSITION)).expect("the index has found the position");
                     self.found.insert(first + (position - start) as u64);
                 }
