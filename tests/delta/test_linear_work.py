@@ -2,12 +2,14 @@
 
 import os
 
+import psycopg
 import pytest
 from cold_indexes import Twins
 from conftest import SCRATCH
 from delta_work import delta_reads
 from orders import Shop
 from probe import Running, fails, waits_for
+from waiting import wait_until
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 ROWS = 600
@@ -95,6 +97,47 @@ def test_the_first_rows_of_an_altered_table_come_from_the_index(db, query):
     assert counts["Rows From Copies"] + counts["Rows From Pages"] < ROWS * 0.9
 
 
+@pytest.mark.parametrize("earlier", ["SELECT", "ALTER TABLE t ADD x int"])
+def test_a_query_does_not_see_a_later_raw_write(db, earlier):
+    """The loop fetches ten rows at first, and needs the lake again for its last ones."""
+    Twins(db, "t").create("id int PRIMARY KEY, n int", "SELECT i, 0 FROM generate_series(1, 3000) AS i")
+    db.execute("""ANALYZE t; SELECT * FROM t WHERE id = 5;
+        CREATE FUNCTION walk() RETURNS SETOF int LANGUAGE plpgsql AS $$DECLARE r record; BEGIN
+            FOR r IN SELECT id, n FROM t WHERE id <= 125 AND abs(id - 63) > 50 ORDER BY id LIMIT 24 LOOP
+                IF r.id = 1 THEN PERFORM coldfront.raw_query('DELETE FROM ice.s.t WHERE id = 125'); END IF;
+                RETURN NEXT r.id;
+            END LOOP;
+        END$$""")
+    with db.transaction(force_rollback=True):
+        db.execute(earlier)
+        try:
+            assert db.execute("SELECT count(*), max(id) FROM walk() AS id").fetchone() == (24, 125)
+        except psycopg.errors.FeatureNotSupported:
+            assert earlier != "SELECT"
+
+
+def test_each_statement_sees_the_raw_writes_before_it(db):
+    users(db)
+    delete = "coldfront.raw_query('DELETE FROM ice.s.t WHERE id = (SELECT min(id) FROM ice.s.t)')"
+    db.execute(f"""CREATE FUNCTION in_sql() RETURNS int LANGUAGE sql AS $$SELECT {delete}; SELECT min(id) FROM t$$;
+                   CREATE FUNCTION in_plpgsql() RETURNS int LANGUAGE plpgsql AS $$BEGIN PERFORM {delete}; RETURN min(id) FROM t; END$$""")
+    with db.transaction():
+        assert db.execute("SELECT in_sql(), in_plpgsql()").fetchone() == (2, 3)
+        with db.transaction(force_rollback=True):
+            db.execute(f"DECLARE c CURSOR FOR SELECT {delete}; FETCH c")
+            assert db.execute("SELECT min(id), count(*) FROM t").fetchone() == (4, ROWS - 3)
+        assert db.execute("SELECT min(id), count(*) FROM t").fetchone() == (3, ROWS - 2)
+
+
+def test_files_with_tombstones_at_the_same_positions(db):
+    t = users(db)
+    for part in range(1, 4):
+        t.write(f"INSERT INTO @ (id) SELECT i + {part * ROWS} {SERIES}")
+    t.both(f"DELETE FROM @ WHERE id % 7 = id / {ROWS}; SET coldfront.force_plan = index")
+    for start in range(0, 4 * ROWS, ROWS):
+        t.compare_indexed(f"SELECT id FROM @ WHERE id BETWEEN {start + 200} AND {start + 300} ORDER BY id")
+
+
 def test_unchanged_computed_keys_need_no_request(shop, db):
     t = users(db)
     t.both("CREATE INDEX ON @ (n)")
@@ -142,3 +185,25 @@ def test_tombstones_follow_equal_rows_through_savepoints_and_other_writers(shop,
     assert db.execute(UNPAIRED).fetchone() == (0,)
     t.write("DELETE FROM @ WHERE false")
     assert db.execute("SELECT v, count(*) FROM t GROUP BY v").fetchall() == [(5, ROWS)]
+
+
+def test_a_tombstone_follows_a_row_that_is_frozen_after_its_group_was_read(shop, db):
+    """The end of VACUUM would make the transaction forget its groups, so a cursor keeps it waiting for the last page."""
+    Twins(db, "t").create("v int", "VALUES (1), (2)")
+    db.execute("INSERT INTO t VALUES (7); UPDATE t SET v = 9 WHERE v = 2")
+    with shop.connect() as writer, shop.connect() as cleaner, shop.connect() as watcher:
+        writer.execute("BEGIN; UPDATE s.t SET v = 7 WHERE v = 1")
+        db.execute(f"INSERT INTO t SELECT 100 + i {SERIES}")
+        with db.transaction():
+            db.execute("UPDATE t SET v = 8 WHERE v = 7")
+            writer.execute("COMMIT")
+            writer.execute(f"SET coldfront.whole_queries = off; BEGIN; DECLARE c CURSOR FOR SELECT v FROM s.t WHERE v = {100 + ROWS}; FETCH c")
+            vacuum = Running(cleaner, "VACUUM (FREEZE) s.t")
+            try:
+                is_waiting = f"SELECT wait_event = 'BufferPin' FROM pg_stat_activity WHERE pid = {vacuum.pid}"
+                wait_until("VACUUM waits for the cursor", lambda: watcher.execute(is_waiting).fetchone()[0], 20)
+                assert db.execute("UPDATE t SET v = 10 WHERE v = 7").rowcount == 1
+            finally:
+                writer.execute("COMMIT")
+        vacuum.works()
+    assert db.execute(UNPAIRED).fetchone() == (0,)

@@ -31,8 +31,9 @@ const KEPT_LINKS_MIN: usize = 8;
 #[derive(Clone, Copy)]
 pub struct HeapRow {
     pub at: ItemPointerData,
-    /// The transaction that has written it, or the frozen ID.
+    /// The transaction that has written it. If the row is frozen, the ID may have wrapped around, and must not be looked up.
     pub xmin: TransactionId,
+    pub is_frozen: bool,
     /// Its identity, and whether no other row can have that.
     pub hash: i64,
     pub is_unique: bool,
@@ -69,12 +70,16 @@ impl Group {
         }
     }
 
-    fn is_complete_for(&self, xmin: TransactionId) -> bool {
+    fn is_complete_for(&self, HeapRow { xmin, is_frozen, .. }: HeapRow) -> bool {
+        if xact::precedes(xmin, self.horizon) || self.writer == Some(xmin) {
+            return true;
+        }
+        // VACUUM may have frozen a row that is newer than the group. An ID that seems to lie in the future has wrapped around.
+        if is_frozen {
+            return !xact::precedes(xmin, (xact::next_id() as u32).into());
+        }
         let is_seen = |active: Snapshot<'_>| self.visibility == Some(active.visibility()) && !active.misses(xmin);
-        xact::precedes(xmin, self.horizon)
-            || self.writer == Some(xmin)
-            || xact::is_own(xmin)
-            || Snapshot::with_active(|active| active.is_some_and(is_seen))
+        xact::is_own(xmin) || Snapshot::with_active(|active| active.is_some_and(is_seen))
     }
 }
 
@@ -109,10 +114,11 @@ pub fn with_group<T>(
         groups.take_if(|groups| groups.changes != changes);
         groups.as_mut()?.all.remove(&key)
     });
-    let mut group = known.filter(|group| group.is_complete_for(row.xmin)).unwrap_or_else(|| {
+    let mut group = known.filter(|group| group.is_complete_for(row)).unwrap_or_else(|| {
         let visibility = Snapshot::with_active(|active| active.map(Snapshot::visibility));
         xact::with_newest_snapshot(|snapshot| {
-            let (doubtful, writer) = (read(snapshot), Some(row.xmin).filter(|xmin| !snapshot.misses(*xmin)));
+            let (doubtful, writer) =
+                (read(snapshot), Some(row.xmin).filter(|xmin| row.is_frozen || !snapshot.misses(*xmin)));
             Group { links: doubtful.iter().copied().collect(), doubtful, horizon: snapshot.xmin(), visibility, writer }
         })
     });

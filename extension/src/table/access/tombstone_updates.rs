@@ -24,7 +24,7 @@ use crate::{
     },
     error::OrRaise,
     pg::{
-        handles::{OwnedSlot, Rel, Slot, Snapshot},
+        handles::{OwnedSlot, Rel, Slot, Snapshot, TupleHeader},
         internals,
         memory::in_temporary_context,
         xact,
@@ -64,7 +64,14 @@ pub extern "C-unwind" fn prepare_change(
         is_blocked: false,
         affects_tombstone: false,
         ends_key_locks: false,
-        row: HeapRow { at, xmin: pg_sys::InvalidTransactionId, hash: 0, is_unique: false, has_key: false },
+        row: HeapRow {
+            at,
+            xmin: pg_sys::InvalidTransactionId,
+            is_frozen: false,
+            hash: 0,
+            is_unique: false,
+            has_key: false,
+        },
     };
     // A tombstone is as old as its successor, so none can appear for this row later. Most updates need not lock the delta.
     let has_no_tombstone =
@@ -83,8 +90,10 @@ pub extern "C-unwind" fn prepare_change(
         let affects_tombstone = |(old, _): &(row_identity::Identity, _)| {
             returns_to_lake || !old.is_unique || new.as_ref().is_none_or(|new| new.hash != old.hash)
         };
-        let Some((old, xmin)) = old.filter(affects_tombstone) else { return without_tombstone };
-        let row = HeapRow { at, xmin, hash: old.hash, is_unique: old.is_unique, has_key: !old.key.is_empty() };
+        let Some((old, header)) = old.filter(affects_tombstone) else { return without_tombstone };
+        let (xmin, is_frozen) = (header.xmin, header.is_frozen());
+        let row =
+            HeapRow { at, xmin, is_frozen, hash: old.hash, is_unique: old.is_unique, has_key: !old.key.is_empty() };
         let heap_change = HeapChange { affects_tombstone: true, row, ..without_tombstone };
         if lake.keeps_hot_rows && !lake.holds_rows() {
             if !Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.may_refer_to(row)) {
@@ -151,16 +160,14 @@ fn identity_at(table: Rel<'_>, at: ItemPointerData) -> Option<i64> {
     xact::with_newest_snapshot(|snapshot| stored_identity(table, at, snapshot)).map(|(identity, _)| identity.hash)
 }
 
-/// Returns the identity of a row, and the transaction that has written it.
+/// Returns the identity of a row, and its header.
 fn stored_identity(
     table: Rel<'_>,
     at: ItemPointerData,
     snapshot: Snapshot<'_>,
-) -> Option<(row_identity::Identity, pg_sys::TransactionId)> {
+) -> Option<(row_identity::Identity, TupleHeader)> {
     let row = OwnedSlot::for_table(table);
     // SAFETY: the slot was made for this table.
-    unsafe { internals::fetch_stored(table, at, snapshot, row.get()) }.then(|| {
-        let header = row.get().header();
-        (row_identity::of(table, row.get()), if header.is_frozen() { pg_sys::FrozenTransactionId } else { header.xmin })
-    })
+    unsafe { internals::fetch_stored(table, at, snapshot, row.get()) }
+        .then(|| (row_identity::of(table, row.get()), row.get().header()))
 }
