@@ -24,8 +24,10 @@ use crate::{
 
 /// The engine keeps the files of an unused index for as long.
 const USE_LASTS_US: i64 = 30 * 24 * 3600 * 1_000_000;
-/// COMMIT waits for the builds about as long as it has taken to write the rows, because other writers may be waiting too.
+/// COMMIT waits for the builds about as long as it has taken to write the rows, within these bounds for all its tables. It
+/// still has its locks, so other writers may be waiting too. It cannot wait later, when an error would end the server.
 const WAIT_MIN: Duration = Duration::from_millis(500);
+const WAIT_MAX: Duration = Duration::from_secs(3);
 const WAIT_US_PER_ROW: u64 = 3;
 const POLL_MS: i64 = 10;
 
@@ -60,19 +62,24 @@ pub fn start(part: Oid, wanted: Wanted) -> bool {
 /// Indexes the rows that the transaction has added to the lake, if they are too many to leave to a lookup. The archiver
 /// does that once for all the steps of a pass.
 pub fn before_commit() {
+    let mut began = None;
     let loads = write::take_added_rows().into_iter().filter(|(_, rows)| *rows > SMALL_ROWS && !programs::is_archiver());
     for (name, rows) in loads.map(|(table, rows)| (table.to_string(), rows)) {
         xact::see_last_command();
         let described = registry::entry(|entry| entry.iceberg_table == name).and_then(|it| Table::find(it.cold()));
         if let Some(table) = described.and_then(|it| it.real_table).filter(|it| locks::try_relation_to_read(*it)) {
-            after_load(table, WAIT_MIN + Duration::from_micros(rows * WAIT_US_PER_ROW));
+            // No client waits for a background drain, but the other tables do.
+            let limit = match xact::is_background_worker() {
+                true => Duration::ZERO,
+                false => WAIT_MAX.min(WAIT_MIN + Duration::from_micros(rows * WAIT_US_PER_ROW)),
+            };
+            after_load(table, *began.get_or_insert_with(Instant::now), limit);
         }
     }
 }
 
 /// No code of a user may run any more, so computed keys are left to a worker.
-fn after_load(table: Oid, limit: Duration) {
-    let began = Instant::now();
+fn after_load(table: Oid, began: Instant, limit: Duration) {
     let Ok(Some(table)) = attempt(None, || user_code::refusing(|| IndexedTable::open(table))) else { return };
     while start_each(&table, Wanted::Scanned, &|index, build| {
         coverage::cover_by_worker(&table.lake, index, build, true)
