@@ -181,3 +181,61 @@ def test_postgresql_takes_over_for_special_values(db):
         for table in ("heap", "lake"):
             db.execute(f"INSERT INTO {table} (g, free) VALUES (1, 'NaN'), (2, 'Infinity'), (3, 1e100), (4, 1e-100)")
         check(db, "SELECT g, sum(free / 3), sum(round(free, 2)), count(*) FILTER (WHERE 1 / nullif(free, 0) > 0) FROM {t} GROUP BY g ORDER BY g")
+
+
+@pytest.fixture(scope="module")
+def few(db):
+    """The average of `u` in group 1 is 0.000000454545454545454545, and that of `v` is 0.000000045454545454545455."""
+    db.execute("CREATE TABLE heap_few (g integer, p numeric(9,2), u numeric(9,6), v numeric(9,6), f numeric)")
+    db.execute("CREATE TABLE lake_few (LIKE heap_few) USING iceberg")
+    db.execute(
+        """INSERT INTO heap_few VALUES (1, 100, 0.000005, 0.000001, 1), (1, 100, 0, 0, 1.0), (1, 200, 0, 0, 2.00), (2, NULL, NULL, NULL, NULL);
+        INSERT INTO heap_few SELECT 1, NULL, CASE WHEN i <= 8 THEN 0 END, 0 FROM generate_series(1, 19) AS i;
+        INSERT INTO lake_few SELECT * FROM heap_few"""
+    )
+    db.execute("SELECT coldfront.drain('lake_few')")
+    return db
+
+
+# The average of `u`, rounded to 20 digits.
+NEAR = "0.00000045454545454545"
+MEANS = "SELECT avg(u) FROM {t}_few GROUP BY g"
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("SELECT sum(round(a, 18)) FROM (SELECT avg(p / 100) AS a FROM {t}_few GROUP BY g) AS x", "1.333333333333333333"),
+        ("SELECT sum(a) FROM (SELECT avg(f) AS a FROM {t}_few GROUP BY g) AS x", "1.3333333333333333"),
+        ("SELECT g FROM {t}_few GROUP BY g HAVING avg(p / 100) = sum(p / 100) / count(p)", "1"),
+        ("SELECT max(round(a, 18)) FROM (SELECT avg(p / 100) OVER (PARTITION BY g) AS a FROM {t}_few) AS x", "1.333333333333333333"),
+        ("SELECT max(round((SELECT avg(p / 100) FROM {t}_few WHERE g = o.g), 18)) FROM {t}_few AS o", "1.333333333333333333"),
+        ("SELECT count(*) FROM {t}_few WHERE coalesce(p / 3, 1e-25) IN (0, 7)", "0"),
+        ("SELECT count(*) FROM {t}_few WHERE coalesce(p / 3, 1e-25) IN (1e-25, 7)", "20"),
+        ("SELECT count(*) FROM {t}_few WHERE coalesce(p / 3, 1e-25) IN (SELECT u FROM {t}_few)", "0"),
+        ("SELECT count(*) FROM {t}_few WHERE u IN (SELECT coalesce(p / 3, 1e-25) FROM {t}_few)", "0"),
+        (f"SELECT count(*) FROM ({MEANS} HAVING avg(u) IN ({NEAR}, 7)) AS x", "0"),
+        (f"SELECT count(*) FROM ({MEANS} HAVING avg(u) <> ALL ('{{{{{NEAR}, 7}}}}')) AS x", "1"),
+        (f"SELECT count(*) FROM ({MEANS} HAVING avg(u) = ANY (ARRAY[{NEAR}, g])) AS x", "0"),
+        (f"SELECT count(*) FROM ({MEANS} HAVING avg(u) IN ({MEANS})) AS x", "1"),
+        (f"SELECT count(*) FROM {{t}}_few WHERE u + {NEAR} IN ({MEANS})", "0"),
+        (f"SELECT count(*) FROM {{t}}_few WHERE u + {NEAR} < (SELECT avg(u) FROM {{t}}_few)", "10"),
+        (f"SELECT count(*) FROM ({MEANS} UNION ALL SELECT p / 4 FROM {{t}}_few) AS x (a) WHERE a > {NEAR}", "4"),
+        ("SELECT max(n) FROM (SELECT count(*) OVER (PARTITION BY coalesce(u / 3, 1e-25)) AS n FROM {t}_few) AS x", "12"),
+        ("SELECT sum(a) FROM (SELECT round(avg(v), 19) AS a FROM {t}_few GROUP BY g) AS x", "0.0000000454545454545"),
+        ("SELECT max(a COLLATE \"C\") FROM (SELECT round(avg(u), 22)::text AS a FROM {t}_few GROUP BY g) AS x", "0.0000004545454545454545"),
+    ],
+)
+def test_every_digit_of_a_quotient_counts(few, query, expected):
+    assert answer(few, query.format(t="heap")) == [[expected.encode()]]
+    check_in_engine(few, query)
+
+
+def test_postgresql_divides_an_average_that_is_only_returned(few):
+    plan = check(few, "SELECT g, avg(p), avg(p / 100), avg(f) FROM {t}_few GROUP BY g ORDER BY g")
+    assert is_one_engine_query(plan) and "coldfront_quotient(" not in plan, plan
+
+
+def test_a_quotient_is_not_combined_with_a_number_of_unknown_scale(few):
+    check(few, f"SELECT g FROM {{t}}_few GROUP BY g HAVING avg(u) + (SELECT min(p / 100) FROM {{t}}_few) > 1 + {NEAR}")
+    check(few, "SELECT sum(round(a, 18)) FROM (SELECT avg((SELECT max(p / 100) FROM {t}_few) + p) AS a FROM {t}_few GROUP BY g) AS x")

@@ -12,7 +12,6 @@ use super::{
 };
 use crate::pg::{self, tree::Tree};
 
-const MEAN_SCALE_MAX: i8 = 6;
 /// The highest precision at which a sum of squares still fits in 38 digits.
 const VARIANCE_PRECISION_MAX: u8 = 12;
 
@@ -305,7 +304,7 @@ fn compute(call: &Call) -> Shippable<Expr> {
         }
         (Shape::Extreme(function), Some(input)) if input.is_packed() => {
             let arguments = Template::format("{}, {}", &[argument, &number::order_key(input)?]);
-            Ok(Expr::packed(call.render(&format!("arg_{function}"), &arguments), number::stays_close(input)))
+            Ok(Expr::packed(call.render(&format!("arg_{function}"), &arguments), input.is_modest()))
         }
         (Shape::Extreme(_), _) => not_shippable("min or max of numeric values whose scale varies by row"),
         (Shape::Average, Some(input)) => mean(call, input),
@@ -324,23 +323,20 @@ fn checked(integer: &Expr) -> Template {
     }
 }
 
-/// Returns an average, rounded as in PostgreSQL, for further use in the engine. If the argument's scale is small, 20
-/// fractional digits are enough to distinguish the average from any other number of that scale.
+/// Returns an average, rounded as in PostgreSQL, for further use in the engine. Its digits depend on the display scale of
+/// the sum.
 fn mean(call: &Call, input: &Expr) -> Shippable<Expr> {
-    let sum = sum(call, input);
-    // Without rows the sum is NULL, so there is no division by zero.
-    let divided = |sum: &Template| {
-        Template::format("coldfront_quotient({}, {})", &[sum, &call.render("count", input.unrounded())])
+    let sum = match &input.decimals {
+        // Over a window, only a sum of packed numbers has a known scale.
+        Decimals::ByRow(_) if call.clauses.over.is_some() => {
+            sum(call, &number::exactly("coldfront_number({})", std::slice::from_ref(input), false)?)
+        }
+        _ => sum(call, input),
     };
-    if sum.is_packed() {
-        return Ok(Expr::packed(divided(sum.unrounded()), false));
-    }
-    if !matches!(sum.ty, ColumnType::Numeric { scale: 0..=MEAN_SCALE_MAX, .. }) {
-        return not_shippable("avg of numeric values with a scale above 6");
-    }
-    let is_uniform = functions::is_uniform(&sum);
-    let mean = Expr::packed(divided(&sum.with_storage_type().sql), true);
-    Ok(if is_uniform { mean } else { Expr { decimals: Decimals::Unknown, ..mean } })
+    let Some(sum) = number::operand(&sum) else { return not_shippable("avg of numeric values of an unknown scale") };
+    // Without rows the sum is NULL, so there is no division by zero.
+    let mean = Template::format("coldfront_quotient({}, {})", &[&sum, &call.render("count", input.unrounded())]);
+    Ok(Expr::packed(mean, !input.is_packed()))
 }
 
 /// Computes a standard deviation or variance from the count, the sum and the sum of squares.
@@ -389,7 +385,7 @@ fn bigint_sum_of_squares(call: &Call, input: &Expr) -> Template {
 fn sum(call: &Call, input: &Expr) -> Expr {
     let decimals = match &input.decimals {
         Decimals::Packed { exact, .. } => {
-            return Expr::packed(call.render("coldfront_total", exact), number::stays_close(input));
+            return Expr::packed(call.render("coldfront_total", exact), input.is_modest());
         }
         Decimals::ByRow(_) if call.clauses.over.is_some() => Decimals::Unknown,
         // An additional FILTER would slow down the whole aggregation.

@@ -6,7 +6,7 @@ use pgrx::pg_sys;
 
 use super::{
     expression::Contents,
-    expression::{Expr, NotShippable, Origin, Shippable, TOO_LONG, has_wrong_bounds, not_shippable},
+    expression::{Expr, NotShippable, Origin, Shippable, has_wrong_bounds, not_shippable},
     literal::{self, LIST_MAX},
     number,
     operators::{self, Condition},
@@ -141,9 +141,6 @@ impl<'a> Statement<'a> {
         check(condition, expression.inputcollid())?;
         let left = self.expression(arguments[0], at)?;
         let left = if condition == Condition::Padded { left.without_padding() } else { left };
-        if !left.is_close() {
-            return not_shippable(TOO_LONG);
-        }
         let Some(known) = self.as_known(arguments[1]) else {
             let array = self.expression(without_string_coercion(arguments[1]), at)?;
             let pattern = if word == "IN" { "{}" } else { "(NOT {})" };
@@ -194,11 +191,14 @@ fn numbers_in(left: Expr, word: &str, array: Tree) -> Shippable<Expr> {
     if all.len() == 1 {
         return not_shippable("an empty array of numerics");
     }
-    let all = number::comparable(all);
+    let all: Vec<Template> = match all[0].is_packed() {
+        true => all.iter().map(number::order_key).collect::<Shippable<_>>()?,
+        false => number::comparable(all).into_iter().map(|number| number.sql).collect(),
+    };
     let mut list = Template::default();
     for (i, element) in all[1..].iter().enumerate() {
         list.push(if i == 0 { "" } else { ", " });
-        list.append(element.sql.clone());
+        list.append(element.clone());
     }
-    Ok(Expr::boolean(Template::format(&format!("({{}} {word} ({{}}))"), &[&all[0].sql, &list.counted_as_input()])))
+    Ok(Expr::boolean(Template::format(&format!("({{}} {word} ({{}}))"), &[&all[0], &list.counted_as_input()])))
 }

@@ -9,11 +9,11 @@ use crate::pg::{tree::Tree, types};
 /// The type of a `numeric` that the engine holds as text, as the lake does without a precision.
 pub const NUMERIC_TEXT: ColumnType = ColumnType::AsText { type_oid: coldfront_core::types::oid::NUMERIC };
 
-/// The reason given for a number that the engine's decimals cannot approximate closely enough.
+/// The reason given for a number that the engine's decimals cannot hold.
 pub const TOO_LONG: &str = "a numeric value that exceeds the engine's precision";
 
-/// The type of the decimal that approximates a packed number.
-pub const APPROXIMATION: ColumnType = ColumnType::Numeric { precision: 38, scale: 20 };
+/// The type of the decimal that stands in for a packed number. It may lack digits, so no result may depend on it.
+const APPROXIMATION: ColumnType = ColumnType::Numeric { precision: 38, scale: 20 };
 
 /// The reason why something cannot be pushed down, as a noun phrase that EXPLAIN prints after "because of".
 #[derive(Debug, Clone)]
@@ -75,10 +75,10 @@ pub enum Decimals {
     /// is a blob with the digits and the scale, which only the engine's own functions understand.
     Packed {
         exact: Template,
-        /// The engine's decimal approximation is precise enough for comparisons and arithmetic.
-        is_close: bool,
+        /// The value is about as large as the decimals that it comes from, so rounding it to a decimal is not fallible.
+        is_modest: bool,
     },
-    /// The scale is unknown, so the value can be used in computations but cannot be returned.
+    /// The engine's decimal is exact, but its scale is unknown. It can be compared and added, but not divided or returned.
     Unknown,
 }
 
@@ -110,9 +110,9 @@ impl Expr {
     }
 
     /// Returns a packed number, together with its decimal approximation.
-    pub fn packed(exact: Template, is_close: bool) -> Self {
+    pub fn packed(exact: Template, is_modest: bool) -> Self {
         let sql = rounded_as("round", &exact, APPROXIMATION);
-        Self { decimals: Decimals::Packed { exact, is_close }, ..Self::computed(sql, APPROXIMATION) }
+        Self { decimals: Decimals::Packed { exact, is_modest }, ..Self::computed(sql, APPROXIMATION) }
     }
 
     /// Returns the SQL that computes the value without rounding it.
@@ -143,15 +143,15 @@ impl Expr {
         };
         let decimals = match self.decimals {
             Decimals::ByRow(sql) => Decimals::ByRow(folded(sql)),
-            Decimals::Packed { exact, is_close } => Decimals::Packed { exact: folded(exact), is_close },
+            Decimals::Packed { exact, is_modest } => Decimals::Packed { exact: folded(exact), is_modest },
             other => other,
         };
         Self { sql: folded(self.sql), decimals, ..self }
     }
 
-    /// Whether the engine's value is precise enough for comparisons and arithmetic.
-    pub fn is_close(&self) -> bool {
-        !matches!(self.decimals, Decimals::Packed { is_close: false, .. })
+    /// Whether the value is a decimal, or a packed number that is about as large as one.
+    pub fn is_modest(&self) -> bool {
+        !matches!(self.decimals, Decimals::Packed { is_modest: false, .. })
     }
 
     /// Whether PostgreSQL can restore the value with its display scale.

@@ -82,6 +82,7 @@ impl<'a> Statement<'a> {
         let operands: Shippable<Vec<Expr>> = arguments.iter().map(|argument| self.expression(*argument, at)).collect();
         let is_alternative = self.case_depth > 0;
         Some(operands.and_then(|operands| {
+            let exactly = |pattern| number::exactly(pattern, &operands, operands.iter().all(Expr::is_modest));
             match (&kind, &operands[..]) {
                 (Arithmetic::Quotient, [left, right]) if is_alternative && !right.is_known() => {
                     quotient::exact(left, right)
@@ -91,10 +92,10 @@ impl<'a> Statement<'a> {
                 (Arithmetic::IntegerDivision(operator, ty), [left, right]) => {
                     self.integer_division(left, operator, right, *ty)
                 }
-                _ if operands.iter().all(Expr::is_close) => compute(kind, operands),
-                (Arithmetic::Sum(operator), _) => number::exactly(number::exact_sum(operator), &operands, false),
-                (Arithmetic::Product, _) => number::exactly("coldfront_product({}, {})", &operands, false),
-                (Arithmetic::Negative, _) => number::exactly(NEGATIVE, &operands, false),
+                _ if !operands.iter().any(Expr::is_packed) => compute(kind, operands),
+                (Arithmetic::Sum(operator), _) => exactly(number::exact_sum(operator)),
+                (Arithmetic::Product, _) => exactly("coldfront_product({}, {})"),
+                (Arithmetic::Negative, _) => exactly(NEGATIVE),
                 _ => not_shippable(TOO_LONG),
             }
         }))
@@ -172,7 +173,7 @@ impl<'a> Statement<'a> {
         }
         let arguments =
             arguments.into_iter().map(|argument| self.converted(argument)).collect::<Shippable<Vec<_>>>()?;
-        if !arguments.iter().all(Expr::is_close) {
+        if arguments.iter().any(Expr::is_packed) {
             return not_shippable(TOO_LONG);
         }
         if let Some(result) = self.coded_function(function, &arguments, collation) {
@@ -202,14 +203,8 @@ impl<'a> Statement<'a> {
             pg_sys::F_CEIL_NUMERIC | pg_sys::F_CEILING_NUMERIC => number::to_whole("ceil", &arguments[0]),
             pg_sys::F_ABS_INT4 | pg_sys::F_ABS_INT8 | pg_sys::F_ABS_NUMERIC => {
                 let [argument] = &arguments[..] else { return not_shippable("abs") };
-                let decimals = match &argument.decimals {
-                    Decimals::Packed { exact, is_close } => {
-                        Decimals::Packed { exact: Template::format(ABSOLUTE, &[exact]), is_close: *is_close }
-                    }
-                    other => other.clone(),
-                };
                 let sql = Template::format("abs({})", &sqls);
-                Ok(Expr { sql, origin: Origin::Computed, decimals, ..argument.clone() })
+                Ok(Expr { sql, origin: Origin::Computed, ..argument.clone() })
             }
             _ => not_shippable(format!("the function {}", pg::functions::name(function))),
         }
@@ -220,7 +215,9 @@ impl<'a> Statement<'a> {
     fn long_number_function(&mut self, function: pg_sys::Oid, arguments: &[Expr]) -> Option<Shippable<Expr>> {
         let value = arguments.first().filter(|value| value.is_packed() || value.ty == NUMERIC_TEXT)?;
         match function.to_u32() {
-            pg_sys::F_ABS_NUMERIC if !value.is_close() => return Some(number::exactly(ABSOLUTE, arguments, false)),
+            pg_sys::F_ABS_NUMERIC if value.is_packed() => {
+                return Some(number::exactly(ABSOLUTE, arguments, value.is_modest()));
+            }
             pg_sys::F_FLOAT8_NUMERIC => {
                 let sql = Template::format("coldfront_parse_double({})", &[&number::output(value)?]);
                 return Some(self.fallible(TOO_LONG).map(|()| Expr::computed(sql, ColumnType::Float8)));
@@ -229,7 +226,7 @@ impl<'a> Statement<'a> {
         }
         let (direction, ty) = rounding(function, arguments)?;
         let rounded = Expr::computed(rounded_as(direction, &number::operand(value)?, ty), ty);
-        Some(if value.is_packed() && value.is_close() {
+        Some(if value.is_packed() && value.is_modest() {
             Ok(rounded)
         } else {
             self.fallible(TOO_LONG).map(|()| rounded)
@@ -245,7 +242,8 @@ fn rounding(function: pg_sys::Oid, arguments: &[Expr]) -> Option<(&'static str, 
             Some(_) => return None,
             None => 0,
         };
-        (0..=18).contains(&scale).then(|| ColumnType::Numeric { precision: 19 + scale as u8, scale })
+        // The table of functions has an exact entry for any other scale.
+        (0..=19).contains(&scale).then(|| ColumnType::Numeric { precision: 19 + scale as u8, scale })
     };
     Some(match function.to_u32() {
         pg_sys::F_ROUND_NUMERIC | pg_sys::F_ROUND_NUMERIC_INT4 => ("round", decimal()?),
@@ -272,13 +270,7 @@ fn compute(kind: Arithmetic, operands: Vec<Expr>) -> Shippable<Expr> {
     if let Arithmetic::Negative = kind {
         let Some(operand) = operands.into_iter().next() else { return not_shippable("an unsupported unary operator") };
         let sql = Template::format("(-{})", &[&operand.sql]);
-        let decimals = match operand.decimals {
-            Decimals::Packed { exact, is_close } => {
-                Decimals::Packed { exact: Template::format(NEGATIVE, &[&exact]), is_close }
-            }
-            other => other,
-        };
-        return Ok(Expr { sql, origin: Origin::Computed, decimals, ..operand });
+        return Ok(Expr { sql, origin: Origin::Computed, ..operand });
     }
     let Ok([left, right]) = <[Expr; 2]>::try_from(operands) else {
         return not_shippable("an unsupported unary operator");

@@ -12,7 +12,7 @@ use coldfront_core::{
 
 use super::{
     expression::Contents,
-    expression::{APPROXIMATION, Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable, printed},
+    expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable, printed},
     template::{Template, When},
 };
 
@@ -88,7 +88,7 @@ pub fn sum(left: Expr, operator: &str, right: Expr) -> Expr {
         left = widened_on_retry(left);
     }
     let (needed, _, scale) = width(&left, &right);
-    let decimals = combined(&left, &right, "greatest({}, {})", exact_sum(operator));
+    let decimals = combined(&left, &right, "greatest({}, {})");
     let sql = Template::format(&format!("({{}} {operator} {{}})"), &[&left.sql, &right.sql]);
     Expr { decimals, ..Expr::computed(sql, numeric(needed.min(LONG), scale)) }
 }
@@ -108,25 +108,17 @@ pub fn product(left: Expr, right: Expr) -> Shippable<Expr> {
     if lw + rw > SHORT && lw.max(rw) <= SHORT && scale < SHORT {
         left = widened_on_retry(left);
     }
-    let decimals = combined(&left, &right, "({} + {})", "coldfront_product({}, {})");
+    let decimals = combined(&left, &right, "({} + {})");
     let sql = Template::format("({} * {})", &[&left.sql, &right.sql]);
     Ok(Expr { decimals, ..Expr::computed(sql, numeric((digits(&left).0 + rw).min(LONG), scale)) })
 }
 
-/// Derives the display scale of a binary operation. The pattern `scale_pattern` combines the scales of the operands, and
-/// `exact_pattern` computes the result as a packed number.
-fn combined(left: &Expr, right: &Expr, scale_pattern: &str, exact_pattern: &str) -> Decimals {
+/// Derives the display scale of a binary operation on decimals. `pattern` combines the scales of the operands.
+fn combined(left: &Expr, right: &Expr, pattern: &str) -> Decimals {
     match (&left.decimals, &right.decimals) {
         (Decimals::Fixed, Decimals::Fixed) => Decimals::Fixed,
-        (Decimals::Packed { .. }, _) | (_, Decimals::Packed { .. }) => match (operand(left), operand(right)) {
-            (Some(one), Some(other)) => Decimals::Packed {
-                exact: Template::format(exact_pattern, &[&one, &other]),
-                is_close: left.is_close() && right.is_close(),
-            },
-            _ => Decimals::Unknown,
-        },
         _ => match (decimals(left), decimals(right)) {
-            (Some(left), Some(right)) => Decimals::ByRow(Template::format(scale_pattern, &[&left, &right])),
+            (Some(left), Some(right)) => Decimals::ByRow(Template::format(pattern, &[&left, &right])),
             _ => Decimals::Unknown,
         },
     }
@@ -147,21 +139,16 @@ pub fn operand(number: &Expr) -> Option<Template> {
 }
 
 /// Applies one of the engine's exact functions, which `pattern` calls.
-pub fn exactly(pattern: &str, numbers: &[Expr], is_close: bool) -> Shippable<Expr> {
+pub fn exactly(pattern: &str, numbers: &[Expr], is_modest: bool) -> Shippable<Expr> {
     let Some(operands) = numbers.iter().map(operand).collect::<Option<Vec<_>>>() else {
         return not_shippable("exact arithmetic on numeric values of an unknown scale");
     };
-    Ok(Expr::packed(Template::format(pattern, &operands.iter().collect::<Vec<_>>()), is_close))
+    Ok(Expr::packed(Template::format(pattern, &operands.iter().collect::<Vec<_>>()), is_modest))
 }
 
 /// Converts an [`operand`] to a packed number.
 pub fn packed(operand: &Template) -> Template {
     Template::format("coldfront_number({})", &[operand])
-}
-
-/// Whether a number, and a sum of such numbers, loses nothing that matters in the approximation of a packed number.
-pub fn stays_close(number: &Expr) -> bool {
-    number.is_close() && scale(number.ty) <= scale(APPROXIMATION)
 }
 
 /// Formats a decimal with all digits of its scale. The engine's cast omits the zero before the point if the type has no
@@ -204,9 +191,7 @@ pub fn order_key(number: &Expr) -> Shippable<Template> {
 
 /// Returns exact comparison keys for two numbers if one of them is packed.
 pub fn exact_keys(left: &Expr, right: &Expr) -> Option<Shippable<[Template; 2]>> {
-    // A number of unknown scale may be an approximation itself, which only another approximation can equal.
-    let needs_key = |one: &Expr, other: &Expr| one.is_packed() && (!one.is_close() || other.can_be_returned());
-    (needs_key(left, right) || needs_key(right, left)).then(|| Ok([order_key(left)?, order_key(right)?]))
+    (left.is_packed() || right.is_packed()).then(|| Ok([order_key(left)?, order_key(right)?]))
 }
 
 /// Returns an engine expression for the display scale of a value.
@@ -258,7 +243,7 @@ pub fn comparable(numbers: Vec<Expr>) -> Vec<Expr> {
 pub fn have_common_type(left: &Expr, right: &Expr) -> bool {
     let are_numbers = [left, right].into_iter().all(|value| matches!(value.ty, ColumnType::Numeric { .. }));
     let (whole, scale) = required_digits([left, right].into_iter());
-    left.is_close() && right.is_close() && (!are_numbers || whole + scale <= LONG)
+    !are_numbers || whole + scale <= LONG
 }
 
 /// Returns the common type of [`aligned`] numbers, and whether they all have the same display scale.

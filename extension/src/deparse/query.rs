@@ -165,7 +165,7 @@ impl<'a> Statement<'a> {
     }
 
     /// Deparses a complete subquery with the output columns `c1`, `c2` and so on. If `with_scales` is set, extra
-    /// columns follow for the numerics whose display scale varies by row.
+    /// columns follow for the numerics whose display scale varies by row. Otherwise a packed number is the column itself.
     pub fn sub_query(
         &mut self,
         query: Tree<'a, pg_sys::Query>,
@@ -213,7 +213,7 @@ impl<'a> Statement<'a> {
             }
             sql.push(if columns.is_empty() { "" } else { ", " });
             let unfolded_parts = value.templates().map(|sql| sql.size().unfolded_parts).max().unwrap_or_default();
-            sql.append(value.sql);
+            sql.append(if with_scales { &value.sql } else { value.unrounded() }.clone());
             let display_scale = match &value.decimals {
                 Decimals::Fixed => ColumnScale::Fixed,
                 Decimals::ByRow(decimals) if with_scales => {
@@ -221,12 +221,12 @@ impl<'a> Statement<'a> {
                     extra_columns.append(Template::format(&format!(", {{}} AS c{column}s"), &[decimals]));
                     ColumnScale::ByRow
                 }
-                Decimals::Packed { exact, is_close } if with_scales => {
+                Decimals::Packed { exact, is_modest } if with_scales => {
                     let column = columns.len() + 1;
                     extra_columns.append(Template::format(&format!(", {{}} AS c{column}p"), &[exact]));
-                    ColumnScale::Packed { is_close: *is_close }
+                    ColumnScale::Packed { is_modest: *is_modest }
                 }
-                Decimals::Packed { is_close: false, .. } => return not_shippable(TOO_LONG),
+                Decimals::Packed { is_modest, .. } => ColumnScale::Packed { is_modest: *is_modest },
                 _ => ColumnScale::Unknown,
             };
             columns.push(Column { ty: value.ty, display_scale, unfolded_parts });
@@ -287,8 +287,8 @@ impl<'a> Statement<'a> {
         let types = operation.col_types();
         for (i, (column, other)) in columns.iter_mut().zip(&others).enumerate() {
             let display_scale = combined_scale(column, other);
-            let is_long = |column: &Column| matches!(column.display_scale, ColumnScale::Packed { is_close: false });
-            if display_scale == ColumnScale::Unknown && (is_long(column) || is_long(other)) {
+            let is_packed = |column: &Column| matches!(column.display_scale, ColumnScale::Packed { .. });
+            if display_scale == ColumnScale::Unknown && (is_packed(column) || is_packed(other)) {
                 return not_shippable(TOO_LONG);
             }
             // If equal numbers have different scales, duplicate elimination could keep either one.
@@ -322,12 +322,10 @@ pub fn direction(clause: Tree<pg_sys::SortGroupClause>, expression: Tree) -> Shi
 fn combined_scale(one: &Column, other: &Column) -> ColumnScale {
     match (one.display_scale, other.display_scale) {
         (ColumnScale::Unknown, _) | (_, ColumnScale::Unknown) => ColumnScale::Unknown,
-        (ColumnScale::Packed { is_close: one }, ColumnScale::Packed { is_close: other }) => {
-            ColumnScale::Packed { is_close: one && other }
+        (ColumnScale::Packed { is_modest: one }, ColumnScale::Packed { is_modest: other }) => {
+            ColumnScale::Packed { is_modest: one && other }
         }
-        (ColumnScale::Packed { is_close }, ColumnScale::Fixed)
-        | (ColumnScale::Fixed, ColumnScale::Packed { is_close }) => ColumnScale::Packed { is_close },
-        (ColumnScale::Packed { .. }, _) | (_, ColumnScale::Packed { .. }) => ColumnScale::Unknown,
+        (packed @ ColumnScale::Packed { .. }, _) | (_, packed @ ColumnScale::Packed { .. }) => packed,
         (ColumnScale::Fixed, ColumnScale::Fixed) if number::scale(one.ty) == number::scale(other.ty) => {
             ColumnScale::Fixed
         }
@@ -347,6 +345,9 @@ fn with_scale_columns(branch: Template, columns: &[Column], others: &[Column]) -
             (ColumnScale::Packed { .. }, ColumnScale::Fixed) => {
                 let packed = number::packed(&Template::text(&format!("c{number}")));
                 extra.append(Template::format(&format!(", {{}} AS c{number}p"), &[&packed]));
+            }
+            (ColumnScale::Packed { .. }, ColumnScale::ByRow) => {
+                extra.push(&format!(", coldfront_with_scale(c{number}, c{number}s) AS c{number}p"));
             }
             (ColumnScale::Packed { .. }, _) => extra.push(&format!(", c{number}p")),
             _ => {}

@@ -51,14 +51,10 @@ impl<'a> Statement<'a> {
 
 /// Deparses any division, which fails for a divisor of zero.
 pub fn exact(dividend: &Expr, divisor: &Expr) -> Shippable<Expr> {
-    // PostgreSQL gives a quotient of at least 1 / `DIVISOR_MAX` a scale that the approximation has too.
-    let is_close = match (&dividend.decimals, &divisor.origin) {
-        (Decimals::Fixed, Origin::Constant(text, _)) => text.parse::<u64>().is_ok_and(|by| {
-            10_u64.saturating_pow(number::scale(dividend.ty).into()).saturating_mul(by) <= DIVISOR_MAX.into()
-        }),
-        _ => false,
-    };
-    number::exactly("coldfront_quotient({}, {})", &[dividend.clone(), divisor.clone()], is_close)
+    // A division by an integer does not enlarge a number.
+    let is_modest = matches!(&divisor.origin, Origin::Constant(text, _) if text.parse::<u64>().is_ok())
+        && matches!(dividend.decimals, Decimals::Fixed);
+    number::exactly("coldfront_quotient({}, {})", &[dividend.clone(), divisor.clone()], is_modest)
 }
 
 /// Deparses a division by a constant such as 2, 4 or 100 as a product with its reciprocal, which needs no rounding.

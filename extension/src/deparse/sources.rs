@@ -8,10 +8,10 @@ use pgrx::pg_sys;
 use super::{
     compare,
     constants::Known,
-    expression::{Decimals, Expr, NUMERIC_TEXT, Shippable, has_wrong_bounds, not_shippable},
+    expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, has_wrong_bounds, not_shippable},
     joins, number,
     query::refuse_query,
-    statement::{ColumnScale, Source, Statement},
+    statement::{Column, ColumnScale, Source, Statement},
     template::{Piece, Template},
     time_travel,
 };
@@ -181,11 +181,7 @@ impl<'a> Statement<'a> {
         let (sql, columns) = self.sub_query(query, Some(at), false)?;
         match link.sub_link_type() {
             pg_sys::SubLinkType::EXISTS_SUBLINK => Ok(Expr::boolean(Template::format("EXISTS ({})", &[&sql]))),
-            pg_sys::SubLinkType::EXPR_SUBLINK => {
-                let is_same = columns[0].display_scale == ColumnScale::Fixed;
-                let decimals = if is_same { Decimals::Fixed } else { Decimals::Unknown };
-                Ok(Expr { decimals, ..Expr::computed(Template::format("({})", &[&sql]), columns[0].ty) })
-            }
+            pg_sys::SubLinkType::EXPR_SUBLINK => Ok(output(&columns[0], Template::format("({})", &[&sql]))),
             pg_sys::SubLinkType::ANY_SUBLINK => {
                 let [column] = &columns[..] else { return not_shippable("a multi-column IN subquery") };
                 let Some(test) = link.testexpr().and_then(Tree::downcast::<pg_sys::OpExpr>) else {
@@ -203,7 +199,12 @@ impl<'a> Statement<'a> {
                     return not_shippable("an unsupported comparison with a subquery");
                 }
                 let left = self.expression(arguments[0], at)?;
-                let right = Expr::column(Template::text("x.c1"), column.ty, Decimals::Fixed);
+                let right = Expr { origin: Origin::Column, ..output(column, Template::text("x.c1")) };
+                let pattern = "({} IN (SELECT {} FROM ({}) AS x))";
+                if let Some(keys) = number::exact_keys(&left, &right) {
+                    let [left, right] = keys?;
+                    return Ok(Expr::boolean(Template::format(pattern, &[&left, &right, &sql])));
+                }
                 if !number::have_common_type(&left, &right) {
                     return not_shippable("IN of numbers with more than 38 digits");
                 }
@@ -216,10 +217,20 @@ impl<'a> Statement<'a> {
                     ty if has_wrong_bounds(ty) => (left.masked(), right.masked()),
                     _ => return Ok(Expr::boolean(Template::format("({} IN ({}))", &[&left.sql, &sql]))),
                 };
-                let pattern = "({} IN (SELECT {} FROM ({}) AS x))";
                 Ok(Expr::boolean(Template::format(pattern, &[&left.sql, &right.sql, &sql])))
             }
             _ => not_shippable("an ALL, ARRAY or row-valued subquery"),
+        }
+    }
+}
+
+/// Describes the output of a subquery in an expression, which has no extra columns.
+fn output(column: &Column, sql: Template) -> Expr {
+    match column.display_scale {
+        ColumnScale::Fixed => Expr::computed(sql, column.ty),
+        ColumnScale::Packed { is_modest } => Expr::packed(sql, is_modest),
+        ColumnScale::ByRow | ColumnScale::Unknown => {
+            Expr { decimals: Decimals::Unknown, ..Expr::computed(sql, column.ty) }
         }
     }
 }

@@ -56,7 +56,7 @@ pub enum ColumnScale {
     ByRow,
     /// An extra column holds the packed number, such as `c1p` for `c1`.
     Packed {
-        is_close: bool,
+        is_modest: bool,
     },
     Unknown,
 }
@@ -73,7 +73,7 @@ impl Column {
         let decimals = match self.display_scale {
             ColumnScale::Fixed => Decimals::Fixed,
             ColumnScale::ByRow => Decimals::ByRow(name("s")),
-            ColumnScale::Packed { is_close } => Decimals::Packed { exact: name("p"), is_close },
+            ColumnScale::Packed { is_modest } => Decimals::Packed { exact: name("p"), is_modest },
             ColumnScale::Unknown => Decimals::Unknown,
         };
         Expr::column(name(""), self.ty, decimals)

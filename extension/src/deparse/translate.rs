@@ -233,7 +233,7 @@ impl<'a> Statement<'a> {
         let is_equal = compare::comparison(call.function(), call.inputcollid(), value.clone(), other)?;
         let sql = Template::format("CASE WHEN {} THEN NULL ELSE {} END", &[&is_equal.sql, value.unrounded()]);
         if value.is_packed() {
-            return Ok(Expr::packed(sql, number::stays_close(&value)));
+            return Ok(Expr::packed(sql, value.is_modest()));
         }
         Ok(Expr { sql, origin: Origin::Computed, ..value })
     }
@@ -415,7 +415,7 @@ fn one_packed(results: &[Expr], text: impl Fn(&[Template]) -> Template) -> Shipp
         _ => number::operand(result).map(|operand| number::packed(&operand)),
     };
     match results.iter().map(packed).collect::<Option<Vec<_>>>() {
-        Some(numbers) => Ok(Expr::packed(text(&numbers), results.iter().all(Expr::is_close))),
+        Some(numbers) => Ok(Expr::packed(text(&numbers), results.iter().all(Expr::is_modest))),
         None => not_shippable("CASE or COALESCE results whose scale varies by row"),
     }
 }

@@ -6,7 +6,7 @@ use pgrx::pg_sys;
 use super::{
     constants::Known,
     expression::{Expr, Origin, Shippable, not_shippable},
-    functions, interval,
+    functions, interval, number,
     statement::Statement,
     template::Template,
 };
@@ -111,13 +111,14 @@ impl<'a> Statement<'a> {
             if key.is_known() {
                 continue;
             }
-            if !key.is_close() || !functions::is_groupable(key.ty, expression.collation()) {
+            if !functions::is_groupable(key.ty, expression.collation()) {
                 return not_shippable("PARTITION BY on an unsupported type or collation");
             }
             keys.push(if terms == 0 { "" } else { ", " });
             // The engine would restore a column from its key, without the sign of a zero.
             let is_float = super::expression::has_wrong_bounds(key.ty);
-            keys.append(if is_float { Template::format("coalesce({}, NULL)", &[&key.sql]) } else { key.sql });
+            let key = if key.is_packed() { number::order_key(&key)? } else { key.sql };
+            keys.append(if is_float { Template::format("coalesce({}, NULL)", &[&key]) } else { key });
             terms += 1;
         }
         let windows = self.levels[at].query.window_clause().len();

@@ -415,7 +415,7 @@ impl<'a> Targets<'_, 'a> {
                 (value, Some(scale))
             }
             // Let PostgreSQL divide the sum by the count, which is faster for many rows.
-            Decimals::Packed { is_close: true, .. } if aggregate::is_average(expression) => {
+            Decimals::Packed { is_modest: true, .. } if aggregate::is_average(expression) => {
                 return not_shippable("an average");
             }
             Decimals::Packed { .. } => {
