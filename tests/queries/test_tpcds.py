@@ -13,7 +13,7 @@ SCALE = 0.01
 TOGETHER = 5
 # They divide where PostgreSQL needs the result before the end, and the engine might divide by zeros that a
 # condition leaves out.
-IN_PARTS = {9, 36, 49, 75}
+IN_PARTS = {36, 49, 75}
 
 
 @pytest.fixture(scope="module")
