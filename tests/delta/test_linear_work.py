@@ -116,6 +116,20 @@ def test_a_query_does_not_see_a_later_raw_write(db, earlier):
             assert earlier != "SELECT"
 
 
+@pytest.mark.parametrize(
+    "change",
+    ["UPDATE t SET n = 9 WHERE id = 5", "DELETE FROM t WHERE id + 0 = 5", "MERGE INTO t USING (SELECT 5 AS k) AS s ON id = k WHEN MATCHED THEN DELETE"],
+)
+def test_a_statement_cannot_change_a_row_that_its_own_raw_write_has_removed(db, change):
+    Twins(db, "t").create("id int PRIMARY KEY, n int", "SELECT i, 0 FROM generate_series(1, 3000) AS i")
+    db.execute("""CREATE FUNCTION rewrite() RETURNS trigger LANGUAGE plpgsql AS
+                      $$BEGIN PERFORM coldfront.raw_query('UPDATE ice.s.t SET n = 7 WHERE id = 5'); RETURN NULL; END$$;
+                  CREATE TRIGGER rewrite BEFORE UPDATE OR DELETE ON t EXECUTE FUNCTION rewrite()""")
+    with pytest.raises((psycopg.errors.ObjectNotInPrerequisiteState, psycopg.errors.FeatureNotSupported)):
+        db.execute(change)
+    assert db.execute("SELECT count(*), sum(n) FROM t").fetchone() == (3000, 0)
+
+
 def test_each_statement_sees_the_raw_writes_before_it(db):
     users(db)
     delete = "coldfront.raw_query('DELETE FROM ice.s.t WHERE id = (SELECT min(id) FROM ice.s.t)')"

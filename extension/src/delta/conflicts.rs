@@ -84,7 +84,10 @@ pub fn refuse_raw_write(delta: pg_sys::Oid, source: &str, relation: &str) -> Res
     Err(Error::refused(
         sqlstate::NOT_IN_PREREQUISITE_STATE,
         format!("coldfront: raw SQL cannot change rows of {relation} that have undrained changes"),
-        format!("Run SELECT coldfront.drain({}) first.", quote::literal(relation)),
+        format!(
+            "Run SELECT coldfront.drain({}) first, and run raw SQL in a statement of its own.",
+            quote::literal(relation)
+        ),
     ))
 }
 

@@ -25,7 +25,7 @@ pub mod base_snapshots;
 pub mod bulk;
 pub mod commit_wait;
 mod completion;
-mod conflicts;
+pub mod conflicts;
 pub mod dependencies;
 pub mod drain;
 mod drain_failures;

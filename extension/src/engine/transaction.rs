@@ -126,6 +126,11 @@ impl Transaction {
         !self.raw_writes.is_empty()
     }
 
+    /// Whether raw SQL has written something that a command does not see.
+    pub fn has_raw_writes_after(&self, command: u32) -> bool {
+        self.raw_writes.last().is_some_and(|from| *from > command)
+    }
+
     /// Whether the engine holds changes that COMMIT must send to the lake.
     pub fn needs_commit(&self) -> bool {
         self.used && self.writes > 0

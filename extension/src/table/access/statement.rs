@@ -26,6 +26,7 @@ use crate::{
         self,
         bulk::{self, Collector, Storage, consumers},
     },
+    engine::session,
     error::{OrRaise, Result},
     gucs,
     pg::{
@@ -249,6 +250,7 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
     if let Some(restored) = running.restored {
         xact::with_snapshot(|| restored.finish(running.command)).or_raise();
     }
+    let misses_raw_write = session::with(|s| s.txn.has_raw_writes_after(running.command));
     for Target { lake, kind, route } in running.targets {
         if let Route::Collecting(Collecting { collector, .. }) = route {
             let close = || collector.borrow().close();
@@ -258,6 +260,12 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
             if kind == ModifyKind::Update && collector.borrow().is_staged() && lake.is_being_migrated() {
                 lake.drain_later();
             }
+        }
+        // A trigger or a function of the statement may have removed a row with raw SQL before the statement changed it.
+        if misses_raw_write {
+            let refuse =
+                || delta::conflicts::refuse_raw_write(lake.delta, &lake.cold.table.to_string(), &lake.cold.relation);
+            xact::with_snapshot(refuse).or_raise();
         }
     }
     // An INSERT may have uploaded its files before it takes the lock that makes COMMIT drain the table.
