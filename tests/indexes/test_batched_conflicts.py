@@ -108,3 +108,16 @@ def test_a_key_of_a_batch_waits_for_its_deleter(shop, db, end, note):
         other.execute(end)
         assert running.join().error is None
     assert db.execute(f"SELECT count(*), min(note) FILTER (WHERE id = 50) FROM {t.name}").fetchone() == (100, note)
+
+
+def test_the_trigger_of_another_partition_runs_before_the_next_row_is_read(db):
+    with db.transaction(force_rollback=True):
+        db.execute("""CREATE TABLE parts (id int PRIMARY KEY, n int) PARTITION BY RANGE (id);
+                      CREATE TABLE low PARTITION OF parts FOR VALUES FROM (0) TO (100) USING iceberg;
+                      CREATE TABLE high PARTITION OF parts FOR VALUES FROM (100) TO (999);
+                      INSERT INTO parts SELECT i, 0 FROM generate_series(1, 99, 2) AS i; SELECT coldfront.drain('low');
+                      CREATE FUNCTION tally() RETURNS trigger LANGUAGE plpgsql AS
+                          $$BEGIN PERFORM set_config('t.n', (current_setting('t.n')::int + 1)::text, true); RETURN NEW; END$$;
+                      CREATE TRIGGER tally BEFORE INSERT ON high FOR EACH ROW EXECUTE FUNCTION tally(); SET LOCAL t.n = 0""")
+        db.execute("INSERT INTO parts SELECT i, current_setting('t.n')::int FROM generate_series(1, 120) AS i ON CONFLICT DO NOTHING")
+        assert db.execute("SELECT sum(n) FROM parts").fetchone() == (210,)
