@@ -117,7 +117,7 @@ def test_the_infinite_values_of_a_function_are_compared_as_in_postgres(db, kind,
     values = [f"{other} 'infinity'", f"{other} '-infinity'", f"current_setting('test.bound')::{other}"]
     tests = [test.format(value) for value in values for test in ["t = {}", "t <= {}", "t >= {}", "NOT (t < {})", "t = ANY (ARRAY[{}])"]]
     db.execute("SET test.bound = 'infinity'")
-    for test in [*tests, "t > date '5874897-12-31'"]:
+    for test in [*tests, "t > date '5874897-12-31'", "to_char(t, 'YYYY') IS NULL"]:
         found, expected = (db.execute(f"SELECT t::text FROM {source} WHERE {test} ORDER BY 1").fetchall() for source in (
             f"coldfront.typed_query($${rows}$$) AS x (t {kind})", f"({rows}) AS x"))
         assert found == expected, test

@@ -117,7 +117,7 @@ pub fn to_char(local: &Expr, format: &Expr) -> Shippable<Expr> {
         let format = Template::text(&quote::literal(&quick));
         Template::format("year({}) BETWEEN 1001 AND 9998 THEN strftime({}, {})", &[&local.sql, &local.sql, &format])
     });
-    // concat() ignores NULL arguments, but the result must be NULL for a NULL input.
-    let sql = Template::format("CASE WHEN {} WHEN {} IS NOT NULL THEN {} END", &[&quick, &local.sql, &sql]);
+    // concat() ignores NULL arguments, but the result must be NULL for a NULL or infinite input.
+    let sql = Template::format("CASE WHEN {} WHEN isfinite({}) THEN {} END", &[&quick, &local.sql, &sql]);
     Ok(Expr::computed(sql, ColumnType::Text))
 }
