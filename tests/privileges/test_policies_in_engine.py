@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import contextmanager
 
 import psycopg
@@ -15,6 +16,7 @@ pytestmark = pytest.mark.coldfront
 TENANT = "shop <= current_setting('app.shops')::int"
 POLICIES = {
     "setting": [f"USING ({TENANT})"],
+    "role": ["USING (CASE WHEN shop < 9 THEN 'tenant' ELSE code END = current_user)"],
     "expression": ["USING (shop <= (SELECT current_setting('app.shops')::int))"],
     "value": ["USING (shop <= (SELECT max(id) FROM shops WHERE reverse(name) = '3 pohs'))"],
     "list": ["USING (shop IN (SELECT id FROM shops WHERE rating < 3))"],
@@ -95,6 +97,31 @@ def test_the_counts_of_a_plan_do_not_depend_on_hidden_rows(bare, kind):
         with restricted(bare, kind, policies) as db:
             assert counts(db, "code LIKE 'sec%'") == counts(db, "code LIKE 'sex%'") != []
             assert counts(db, "code = 'secret'") == counts(db, "code = 'zebra'") != []
+
+
+@pytest.mark.parametrize(
+    "relation, preparation",
+    [
+        ("orders", "ALTER TABLE orders ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON orders USING ({})"),
+        ("parent", "CREATE TABLE parent (id int, code text); ALTER TABLE orders INHERIT parent; ALTER TABLE parent ENABLE ROW LEVEL SECURITY;"
+                   "CREATE POLICY p ON parent USING ({})"),
+        ("barrier", "CREATE VIEW barrier WITH (security_barrier) AS SELECT * FROM orders WHERE {}"),
+    ],
+    ids=["policy", "parent", "view"],
+)  # fmt: skip
+def test_no_count_tells_whether_a_hidden_row_has_a_value(bare, relation, preparation):
+    def counts(db, value):
+        read = "SELECT pg_stat_get_xact_tuples_returned('orders'::regclass)"
+        [(before,)] = db.execute(read)
+        plan = executed(db, f"SELECT id FROM {relation} WHERE code = '{value}'")
+        shown = [value for node in plan for name, value in node.items() if name.startswith(("Engine Rows", "Engine Files", "Rows"))]
+        return shown, db.execute(read).fetchone()[0] - before
+
+    with trial(bare, "iceberg") as db:
+        db.execute("CREATE FUNCTION mine(text) RETURNS boolean STABLE LANGUAGE plpgsql AS $$BEGIN RETURN $1 <> 'secret'; END$$")
+        db.execute(preparation.format("mine(code)"))
+        db.execute(f"CREATE ROLE clerk; GRANT USAGE ON SCHEMA iceberg TO clerk; GRANT SELECT ON {relation} TO clerk; SET ROLE clerk")
+        assert counts(db, "secret") == counts(db, "zebra")
 
 
 @pytest.mark.parametrize("value", ["current_setting('app.missing')::int", "id FROM shops"])

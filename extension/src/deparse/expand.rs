@@ -4,7 +4,10 @@
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::raising::{self, Values};
+use super::{
+    constants::is_known,
+    raising::{self, Values},
+};
 use crate::pg::{functions, tree::Tree};
 
 /// Longer lists are left to PostgreSQL, because each element repeats the other operand.
@@ -78,4 +81,16 @@ pub fn extreme_numeric(extreme: Tree<pg_sys::MinMaxExpr>) -> Option<Tree> {
         let is_better = unsafe { build.comparison(operator, pg_sys::InvalidOid, best, next) };
         build.case(build.or([build.is_null(next), is_better]), best, Some(next))
     })
+}
+
+/// Rewrites an equality of a string and a value of type `name`, as in `owner = current_user`, to one of two strings.
+pub fn comparison_with_name(call: Tree<pg_sys::OpExpr>) -> Option<Tree> {
+    let (text, name) = match (call.function().to_u32(), call.args().exactly()?) {
+        (pg_sys::F_TEXTEQNAME, [text, name]) | (pg_sys::F_NAMEEQTEXT, [name, text]) => (text, name),
+        _ => return None,
+    };
+    let name =
+        (is_known(name) && call.inputcollid() != pg_sys::InvalidOid).then(|| name.cast_to(pg_sys::TEXTOID))??;
+    // SAFETY: both operands are strings.
+    Some(unsafe { call.builder().comparison(pg_sys::TextEqualOperator.into(), call.inputcollid(), text, name) })
 }

@@ -180,6 +180,9 @@ impl<'a> Statement<'a> {
     }
 
     fn operator(&mut self, expression: Tree<'a, pg_sys::OpExpr>, at: usize) -> Shippable<Expr> {
+        if let Some(comparison) = expand::comparison_with_name(expression) {
+            return self.unconverted(comparison, at);
+        }
         let function = expression.function();
         let arguments = expression.args().to_vec();
         let (result, collation) = (expression.opresulttype(), expression.inputcollid());

@@ -474,10 +474,11 @@ fn is_worthwhile(query: Tree<pg_sys::Query>, pushed: &root::PushedQuery, place: 
     {
         return false;
     }
-    // Under row security, a foreign scan takes only leakproof conditions, and no subquery.
+    // Under row security, a foreign scan takes only plain and leakproof comparisons.
     let has_other_condition = |inner: Tree<pg_sys::Query>| {
-        let policies = inner.rtable().iter().flat_map(|entry| entry.security_quals().iter().flatten());
-        policies.chain(inner.where_clause()).any(Tree::leaks_columns)
+        let mut policies = inner.rtable().iter().flat_map(|entry| entry.security_quals().iter().flatten());
+        policies.any(|policy| policy.leaks_columns() || !compares_columns(policy))
+            || inner.where_clause().is_some_and(Tree::leaks_columns)
     };
     let exceeds_scan = pushed.is_fallible || (table_rows::has_policies(query) && query.has_query(has_other_condition));
     match is_simple {

@@ -11,7 +11,7 @@ use crate::{
     fdw::nested::Nested,
     pg::{catalog, expressions::comes_from_nodes, tree::Tree},
     scan::{
-        explain::{Explain, Tier},
+        explain::{Explain, Tier, hidden_rows},
         node::{ScanNode, ScanTable},
         output::Output,
         plan::{self, ScanPlan},
@@ -104,7 +104,8 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         let table = ScanTable { name: plan.table.clone(), foreign_table, delta, visible_writes: None };
         let views = is_nested.then(|| vec![nested.view]);
         let mut scan_node = ScanNode::new(base, scan_plan.fdw_exprs(), plan.condition, vec![table], views);
-        scan_node.stream.counts_for = Table::real_table_of(foreign_table);
+        let has_hidden_rows = Table::of(foreign_table).is_some_and(|table| hidden_rows::exist(&table));
+        scan_node.stream.counts_for = Table::real_table_of(foreign_table).filter(|_| !has_hidden_rows);
         let view = scan_node.views[0].clone();
         let scan = ForeignScan {
             node: scan_node,

@@ -1,4 +1,4 @@
-//! Keeps the counts of EXPLAIN ANALYZE from a role that policies of row security restrict.
+//! Keeps the counts of EXPLAIN ANALYZE and of the cumulative statistics from a role that may not see all rows of a table.
 //!
 //! The engine applies leakproof conditions to all cold rows, including the hidden ones. The number of rows that pass, or of
 //! files that are skipped, would let a role find any value by bisection. A heap table allows that only for indexed columns.
@@ -8,16 +8,21 @@ use pgrx::{pg_guard, pg_sys};
 use crate::{
     catalog::table::Table,
     pg::{
-        partition, privilege,
+        catalog, privilege,
         tree::{Step, Tree},
+        tuples,
     },
 };
 
-/// Whether policies apply to the current user on a table, or on one of which it is a partition.
+/// Whether policies apply to the current user on a table or one of its ancestors, or the user reads it only through a view.
 pub fn exist(table: &Table) -> bool {
-    let mut tables = std::iter::successors(Some(table.view()), |table| partition::parent(*table));
-    table.view() != pg_sys::InvalidOid
-        && tables.any(|table| privilege::has_row_security(table, privilege::current_user()))
+    let (mut tables, mut next) = (vec![table.view()], 0);
+    while let Some(child) = tables.get(next).copied().filter(|child| *child != pg_sys::InvalidOid) {
+        tables.extend(tuples::matching(catalog::PARENTS, (1, child), None, |row| row.oid(2)));
+        next += 1;
+    }
+    let is_restricted = |table: &pg_sys::Oid| privilege::has_row_security(*table, privilege::current_user());
+    next > 0 && (tables.iter().any(is_restricted) || !tables.into_iter().any(privilege::may_select_any_column))
 }
 
 /// Resets `Rows Removed by Filter` for the scans of such tables, which PostgreSQL prints itself.
