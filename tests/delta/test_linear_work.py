@@ -133,7 +133,7 @@ def test_a_statement_cannot_change_a_row_that_its_own_raw_write_has_removed(db, 
 def test_each_statement_sees_the_raw_writes_before_it(db):
     users(db)
     delete = "coldfront.raw_query('DELETE FROM ice.s.t WHERE id = (SELECT min(id) FROM ice.s.t)')"
-    db.execute(f"""CREATE FUNCTION in_sql() RETURNS int LANGUAGE sql AS $$SELECT {delete}; SELECT min(id) FROM t$$;
+    db.execute(f"""CREATE FUNCTION in_sql() RETURNS int LANGUAGE sql AS $$SELECT {delete}; SELECT id FROM t ORDER BY id LIMIT 1$$;
                    CREATE FUNCTION in_plpgsql() RETURNS int LANGUAGE plpgsql AS $$BEGIN PERFORM {delete}; RETURN min(id) FROM t; END$$""")
     with db.transaction():
         assert db.execute("SELECT in_sql(), in_plpgsql()").fetchone() == (2, 3)
