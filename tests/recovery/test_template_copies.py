@@ -29,7 +29,9 @@ SILENT_TAKE_OVER = """SELECT coldfront._take_files(iceberg_table, NULL) FROM col
 @pytest.fixture(scope="module")
 def server() -> Iterator[Postgres]:
     place = SCRATCH / f"template-copies-{os.getpid()}"
-    with Bare(place, **{"coldfront.warehouse": str(place / "pg/lake"), "coldfront.mark_interval": "0"}) as made:
+    # A background drain in one database would add files that the other one does not know, and cannot purge.
+    settings = {"coldfront.warehouse": str(place / "pg/lake"), "coldfront.mark_interval": "0", "coldfront.drain_ms": "0"}
+    with Bare(place, **settings) as made:
         yield made.pg
 
 
