@@ -29,7 +29,7 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     });
     function!(c, c"coldfront_sort_key", |text: &str, name: &str| -> Rc<[u8]> { sort_key(text, collator(name)?) });
     let parameters = [String::logical, i64::logical, bool::logical, String::logical];
-    scalar::add_with_state(c, c"coldfront_is_outranked", &parameters, bool::logical, is_outranked, Some(begin))
+    scalar::add_adjusted(c, c"coldfront_is_outranked", &parameters, bool::logical, is_outranked, Some(begin), &[])
 }
 
 pub(super) fn collator(name: &str) -> Result<&'static Collator, String> {

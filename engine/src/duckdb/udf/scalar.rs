@@ -413,22 +413,11 @@ pub fn add(
     result: fn() -> ffi::duckdb_logical_type,
     callback: Callback,
 ) -> Result<(), Error> {
-    add_with_state(connection, name, parameters, result, callback, None)
+    add_adjusted(connection, name, parameters, result, callback, None, &[])
 }
 
-/// Like [`add`]. With `begin`, which creates a state for each call and thread, the function is volatile.
-pub fn add_with_state(
-    connection: &Connection,
-    name: &CStr,
-    parameters: &[fn() -> ffi::duckdb_logical_type],
-    result: fn() -> ffi::duckdb_logical_type,
-    callback: Callback,
-    begin: ffi::duckdb_scalar_function_init_t,
-) -> Result<(), Error> {
-    add_adjusted(connection, name, parameters, result, callback, begin, &[])
-}
-
-/// Like [`add_with_state`], with further properties.
+/// Like [`add`], with further properties. With `begin`, which creates a state for each call and thread, the function is
+/// volatile.
 pub fn add_adjusted(
     connection: &Connection,
     name: &CStr,
