@@ -3,8 +3,8 @@
 import os
 
 import pytest
-from bare import Bare
 from conftest import SCRATCH
+from orders import Shop
 from waiting import wait_until
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -15,7 +15,7 @@ QUERIES = ["SELECT sum(n * n) FROM t", "SELECT n FROM t WHERE n > 0 AND random()
 
 @pytest.fixture(scope="module")
 def bare():
-    with Bare(SCRATCH / f"dead-pages-{os.getpid()}", autovacuum="off") as bare:
+    with Shop(SCRATCH / f"dead-pages-{os.getpid()}") as bare:
         yield bare
 
 
@@ -110,14 +110,12 @@ def test_a_copy_of_a_template_with_the_oid_of_a_dropped_one_has_its_rows(bare):
             db.execute("DROP DATABASE staging (FORCE)")
 
 
-def test_the_drain_worker_reads_a_backlog_only_to_drain_it():
-    settings = {"autovacuum": "off", "coldfront.drain_ms": "200ms"}
-    with Bare(SCRATCH / f"dead-pages-worker-{os.getpid()}", **settings) as bare, bare.connect() as db:
-        db.execute("CREATE TABLE t (pad text) USING iceberg")
-        db.execute(f"INSERT INTO t SELECT repeat('x', 1800) FROM generate_series(1, {ROWS})")
-
-        def rows_read():
-            return db.execute("SELECT seq_tup_read FROM pg_stat_user_tables WHERE relid = 't'::regclass").fetchone()[0]
-
-        wait_until("the worker to report its drain", lambda: rows_read() >= ROWS)
-        assert rows_read() < 2 * ROWS
+def test_the_drain_worker_reads_a_backlog_only_to_drain_it(bare):
+    """Only the COMMIT starts a worker. One that had just found the table empty would count the new rows for its metrics."""
+    with bare.connect() as db:
+        db.execute("CREATE TABLE backlog (pad text) USING iceberg; SET coldfront.commit_wait = 'lake'")
+        db.execute(f"INSERT INTO backlog SELECT repeat('x', 1800) FROM generate_series(1, {ROWS})")
+        # A worker reports its statistics when it exits.
+        wait_until("the worker to exit", lambda: db.execute("SELECT FROM pg_stat_activity WHERE backend_type = 'coldfront drain'").rowcount == 0)
+        [(rows_read,)] = db.execute("SELECT seq_tup_read FROM pg_stat_user_tables WHERE relid = 'backlog'::regclass")
+        assert ROWS <= rows_read < 2 * ROWS
