@@ -14,6 +14,7 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 from archive import COLUMNS, Archiver, about_to_cut_over, bound, content, cutoff, fill, left_overs, make, month, partitions
+from metrics import scrape
 from probe import fails
 from stack import PG_HOME, free_port, wait_until
 
@@ -809,8 +810,7 @@ def test_serve(db, schema, archiver, tmp_path):
         wait_until("the table to be archived", lambda: (cutoff(db, schema, "t") or "").startswith(bound(db, -2)), 60)
 
         def counted() -> bool:
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
-                text = answer.read().decode()
+            text = scrape(port)
             wanted = ["rows_total", "bytes_total", "phase_seconds", "lag_seconds", "last_success_timestamp_seconds"]
             counts = f'coldfront_archiver_failures_total{{table="{schema}.t"}} 0\n' in text
             return counts and all(f"coldfront_archiver_{one}" in text and f'table="{schema}.t"' in text for one in wanted)
@@ -840,8 +840,7 @@ def test_an_outage_is_told(archiver, tmp_path):
 
     try:
         wait_until("/healthz to tell", told, 30)
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
-            assert re.search(r"^coldfront_archiver_failures_total [1-9]", answer.read().decode(), re.MULTILINE)
+        assert re.search(r"^coldfront_archiver_failures_total [1-9]", scrape(port), re.MULTILINE)
     finally:
         process.terminate()
         process.wait(30)

@@ -7,13 +7,13 @@ import os
 import re
 import subprocess
 import threading
-import urllib.request
 
 import psycopg
 import pytest
 
 import lake
 from compact import WAITS, Compactor, Serving, Shape, footers, strictly_valid
+from metrics import scrape
 from probe import create, fails
 from stack import free_port, wait_until
 
@@ -328,8 +328,7 @@ def test_serve_follows_schedules(stack, db, env, table, compactor, tmp_path):
         wait_until("the schedule to be followed", lambda: Shape(env, "cp", table).data_files == 1, 30)
 
         def counted() -> str | None:
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
-                text = answer.read().decode()
+            text = scrape(port)
             return text if re.search(rf'coldfront_compactor_files_rewritten_total{{table="cp.{table}",task="compact"}} [1-9]', text) else None
 
         text = wait_until("the rewritten files to be counted after the commit", counted, 30)

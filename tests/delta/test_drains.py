@@ -7,11 +7,11 @@ import re
 import sys
 import threading
 import time
-import urllib.request
 
 import lake
 import psycopg
 import pytest
+from metrics import scrape
 from probe import Running, create, drop
 from stack import REPO, Stack, free_port, wait_until
 
@@ -276,8 +276,7 @@ def test_metrics_report_undrained_rows_and_drains(own_stack, db, t, setting):
     """What waits, who holds that up, and in the end the drain; and nothing any more of a relation that is gone."""
 
     def shown() -> dict[str, float]:
-        with urllib.request.urlopen(f"http://{HTTP}/metrics", timeout=10) as answer:
-            mine = re.findall(rf'^coldfront_delta_(\w+){{database="{own_stack.pg.dbname}",table="{t}"}} (\S+)$', answer.read().decode(), re.MULTILINE)
+        mine = re.findall(rf'^coldfront_delta_(\w+){{database="{own_stack.pg.dbname}",table="{t}"}} (\S+)$', scrape(HTTP), re.MULTILINE)
         return {name: float(value) for name, value in mine}
 
     def waits_for(**wanted: float) -> dict[str, float]:

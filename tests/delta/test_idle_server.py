@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import urllib.request
 
 import psycopg
 import pytest
 import recovery
 from bare import Bare
 from conftest import SCRATCH
+from metrics import scrape
 from probe import engine_of
 from stack import free_port, wait_until
 
@@ -116,8 +116,7 @@ def test_an_overflow_of_the_list(db):
 
 def test_a_new_engine_gets_the_metrics_of_idle_tables(bare, db):
     def shown() -> bool:
-        with urllib.request.urlopen(f"http://{HTTP}/metrics", timeout=10) as response:
-            return 'table="public.c"' in response.read().decode()
+        return 'table="public.c"' in scrape(HTTP)
 
     wait_until("the metrics", shown, 20)
     old = engine_of(bare.pg.daemon.process())

@@ -3,7 +3,8 @@
 import lake
 import pytest
 from cold_indexes import SETTINGS, Twins
-from data_pages import PAYMENTS, engine_counter, payments
+from data_pages import PAYMENTS, payments
+from metrics import engine_counter
 from ports import free_port
 from probe import fails, kill_engine
 

@@ -13,7 +13,8 @@ import pytest
 from bare import Bare
 from cold_indexes import SETTINGS, Twins
 from conftest import SCRATCH
-from data_pages import PAYMENTS, engine_counter, page_sizes, payments
+from data_pages import PAYMENTS, page_sizes, payments
+from metrics import engine_counter
 from ports import free_port
 from probe import engine, fails, kill_engine
 from recovery import run_program

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import re
-import urllib.request
 from collections import defaultdict
 from pathlib import Path
 
 import pyarrow.parquet as pq
-from stack import Postgres
 
 PAYMENTS = "id bigint PRIMARY KEY, ts timestamptz NOT NULL, reference uuid, customer int, amount numeric(12,2), state text"
 DATA_PAGE, STRUCT = 0, 12
@@ -50,9 +47,3 @@ def page_sizes(path: Path) -> dict[str, list[int]]:
                 if kind == DATA_PAGE:
                     sizes[chunk.path_in_schema].append(unpacked)
     return sizes
-
-
-def engine_counter(server: Postgres, name: str) -> int:
-    with urllib.request.urlopen(f"http://{server.settings['coldfront.engine_metrics_listen']}/metrics") as answer:
-        (value,) = re.findall(rf"^coldfront_engine_{name}_total (\d+)$", answer.read().decode(), re.MULTILINE)
-    return int(value)

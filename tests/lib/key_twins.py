@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import re
-import urllib.request
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,10 +11,11 @@ from pathlib import Path
 
 import psycopg
 from bare import Bare
+from metrics import scrape, total
 from ports import free_port
 
-COUNTERS = {"seeks": "index_seeks_total", "declined": "index_declined_seeks_total",
-            "queries": 'statements_total{kind="query"', "covers": 'statements_total{kind="index"'}  # fmt: skip
+COUNTERS = {"seeks": ("index_seeks", {}), "declined": ("index_declined_seeks", {}),
+            "queries": ("statements", {"kind": "query"}), "covers": ("statements", {"kind": "index"})}  # fmt: skip
 numbers = itertools.count()
 
 
@@ -87,9 +87,8 @@ class Twins:
         return found
 
     def totals(self) -> dict[str, int]:
-        with urllib.request.urlopen(f"http://{self.bare.pg.settings['coldfront.engine_metrics_listen']}/metrics") as answer:
-            lines = answer.read().decode().splitlines()
-        return {key: sum(int(line.split()[-1]) for line in lines if line.startswith(f"coldfront_engine_{name}")) for key, name in COUNTERS.items()}
+        text = scrape(self.bare.pg)
+        return {key: int(total(text, f"engine_{name}_total", **labels)) for key, (name, labels) in COUNTERS.items()}
 
     @contextmanager
     def counting(self) -> Iterator[Counter]:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -12,6 +10,7 @@ from pathlib import Path
 import psycopg
 import versions
 from bare import Bare
+from metrics import engine_requests, scrape, total
 from ports import free_port
 from recovery import run_program
 
@@ -68,24 +67,21 @@ class Work:
 class Shop(Bare):
     """Nothing runs in the background unless a test enables it, so the counts are exact."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, **more: str) -> None:
         self.metrics = f"127.0.0.1:{free_port()}"
         settings = {"auto_maintenance": "off", "drain_ms": "0", "engine_wait_ms": "60s", "engine_metrics_listen": self.metrics}
         # A worker reports metrics to the engine at this interval even without maintenance, and ANALYZE samples cold rows.
         settings["maintenance_naptime"] = "1d"
-        super().__init__(directory, fsync="off", autovacuum="off", **{f"coldfront.{name}": value for name, value in settings.items()})
+        super().__init__(directory, fsync="off", autovacuum="off", **{f"coldfront.{name}": value for name, value in settings.items()}, **more)
 
     def session(self, schema: str, role: str = "shop", **options: object) -> psycopg.Connection:
         return self.connect(options=f"-c search_path={schema} -c role={role}", prepare_threshold=None, **options)
 
     def totals(self) -> tuple[int, int, int]:
-        with urllib.request.urlopen(f"http://{self.metrics}/metrics") as answer:
-            # A backend does not wait for the requests that end its reads, so they could count for the next statement.
-            # Seeks have counters of their own, which include those that no worker has handled.
-            skipped = "rollback", "undo", "settle", "seek"
-            lines = [line for line in answer.read().decode().splitlines() if not any(f'kind="{kind}"' in line for kind in skipped)]
-        names = "(statements|index_seeks|index_declined_seeks)_total", 'statements_total{kind="query"', "rows_sent_total"
-        return tuple(sum(int(line.split()[-1]) for line in lines if re.match(f"coldfront_engine_{name}", line)) for name in names)
+        text = scrape(self.metrics)
+        # A backend does not wait for the requests that end its reads, so they could count for the next statement.
+        requests = engine_requests(text, "rollback", "undo", "settle")
+        return requests, int(total(text, "engine_statements_total", kind="query")), int(total(text, "engine_rows_sent_total"))
 
     @contextmanager
     def counting(self) -> Iterator[Work]:

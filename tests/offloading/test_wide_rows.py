@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 from buckets import empty_caches, offload
-from data_pages import engine_counter
+from metrics import engine_counter
 from ports import free_port
 
-pytestmark = pytest.mark.coldfront
-SITE_SETTINGS = {"coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}"}
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+# The counters are those of the whole engine, so no worker may read the table.
+SITE_SETTINGS = {"coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}", "coldfront.drain_ms": "0", "coldfront.maintenance_naptime": "1d"}
 
 
 def test_the_downloaded_bytes_follow_the_result(keyed_site, bucket_store):

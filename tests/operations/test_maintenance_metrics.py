@@ -6,13 +6,13 @@ import json
 import os
 import re
 import subprocess
-import urllib.request
 from datetime import timedelta
 
 import psycopg
 import pytest
 from bare import Bare
 from conftest import SCRATCH
+from metrics import scrape
 from probe import engine_of
 from stack import free_port, wait_until
 
@@ -21,14 +21,9 @@ HTTP = f"127.0.0.1:{free_port()}"
 DAY = 86400
 
 
-def scrape() -> str:
-    with urllib.request.urlopen(f"http://{HTTP}/metrics", timeout=10) as response:
-        return response.read().decode()
-
-
 def metric(name: str, table: str, database: str = "coldfront", **more: str) -> float | None:
     labels = ",".join(f"{key}={json.dumps(value)}" for key, value in {"database": database, "table": f"public.{table}", **more}.items())
-    found = re.search(rf"^coldfront_{name}{{{re.escape(labels)}}} (\S+)$", scrape(), re.MULTILINE)
+    found = re.search(rf"^coldfront_{name}{{{re.escape(labels)}}} (\S+)$", scrape(HTTP), re.MULTILINE)
     return found and float(found[1])
 
 
@@ -79,10 +74,10 @@ def test_runs_add_up_and_end_with_their_table(db):
         wait_until("the rows", lambda passes=passes: metric("archiver_rows_total", table) == passes)
     assert metric("archiver_phase_seconds_bucket", table, phase="export", le="+Inf") >= 2
     wait_until("the compactor", lambda: metric("compactor_runs_total", r'a",b\} c', task="compact"))
-    checked = subprocess.run(["promtool", "check", "metrics"], input=scrape(), text=True, capture_output=True)
+    checked = subprocess.run(["promtool", "check", "metrics"], input=scrape(HTTP), text=True, capture_output=True)
     assert checked.returncode == 0, checked.stderr
     db.execute(f"DROP TABLE {table}")
-    wait_until("the removal of the series", lambda: "} c" not in scrape())
+    wait_until("the removal of the series", lambda: "} c" not in scrape(HTTP))
 
 
 @pytest.mark.slow
@@ -135,7 +130,7 @@ def test_drains_are_counted(db):
     db.execute("CREATE TABLE d USING iceberg AS SELECT 1 AS id")
     wait_until("a drain", lambda: metric("delta_drains_total", "d"))
     for name in "delta_drains_total", "delta_drain_seconds_total":
-        assert metric(name, "d") > 0 and f"# TYPE coldfront_{name} counter" in scrape()
+        assert metric(name, "d") > 0 and f"# TYPE coldfront_{name} counter" in scrape(HTTP)
 
 
 @pytest.mark.slow
@@ -148,9 +143,9 @@ def test_each_database_has_its_series_until_it_is_dropped(bare, db):
     wait_until("the gauges", lambda: metric("compactor_damaged_files", "o", "other", task="verify") == 0)
     set_maintenance(db, "on")
     wait_until("a run", lambda: metric("compactor_runs_total", "o", "other", task="compact") and metric("delta_drains_total", "o", "other"))
-    assert 'database="postgres"' not in scrape()
+    assert 'database="postgres"' not in scrape(HTTP)
     db.execute("DROP DATABASE other WITH (FORCE)")
-    wait_until("the removal of the series", lambda: 'database="other"' not in scrape())
+    wait_until("the removal of the series", lambda: 'database="other"' not in scrape(HTTP))
 
 
 def test_the_address_need_not_be_loopback(db):

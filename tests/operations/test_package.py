@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import subprocess
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ import pytest
 import stack as stack_module
 from archive import make
 from conftest import SCRATCH
+from metrics import scrape
 from probe import create
 from prometheus import MONITORING, Prometheus
 from stack import REPO, Stack, wait_until
@@ -182,11 +182,6 @@ def test_the_example_explains_every_key(root: Path) -> None:
 
 def test_the_example_leaves_the_port_of_postgres_exporter_free() -> None:
     assert "9187" not in (REPO / "ops/systemd/coldfront.toml").read_text()
-
-
-def scrape(port: int) -> str:
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as answer:
-        return answer.read().decode()
 
 
 @pytest.fixture(scope="module")

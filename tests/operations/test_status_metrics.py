@@ -6,12 +6,12 @@ import os
 import re
 import select
 import socket
-import urllib.request
 
 import pytest
 from bare import Bare
 from conftest import SCRATCH
 from gate import Gate
+from metrics import scrape
 from psycopg.rows import dict_row
 from stack import free_port, wait_until
 
@@ -20,20 +20,15 @@ HTTP = f"127.0.0.1:{free_port()}"
 DUE = "status_due_timestamp_seconds"
 
 
-def scrape() -> str:
-    with urllib.request.urlopen(f"http://{HTTP}/metrics", timeout=10) as response:
-        return response.read().decode()
-
-
 def metric(name: str, database: str = "coldfront", **more: str) -> float | None:
     labels = ",".join(f'{key}="{value}"' for key, value in {"database": database, **more}.items())
-    found = re.search(rf"^coldfront_{name}{{{re.escape(labels)}}} (\S+)$", scrape(), re.MULTILINE)
+    found = re.search(rf"^coldfront_{name}{{{re.escape(labels)}}} (\S+)$", scrape(HTTP), re.MULTILINE)
     return found and float(found[1])
 
 
 def await_state(table: str, state: str, database: str = "coldfront") -> None:
     pattern = rf'_state{{database="{database}",table="public.{table}",state="(\w+)"}} 1'
-    wait_until(f"the state {state}", lambda: re.findall(pattern, scrape()) == [state])
+    wait_until(f"the state {state}", lambda: re.findall(pattern, scrape(HTTP)) == [state])
 
 
 def await_change(name: str) -> None:
@@ -76,7 +71,7 @@ def test_the_gauges_equal_the_view_until_the_table_is_dropped(db):
     assert metric("status_hot_period_seconds", table="public.tiered") == 86400
     assert metric("status_check_errors") == metric("status_unhealthy", table="public.t") == 0
     db.execute("DROP TABLE tiered")
-    wait_until("the removal of the series", lambda: "public.tiered" not in scrape())
+    wait_until("the removal of the series", lambda: "public.tiered" not in scrape(HTTP))
 
 
 @pytest.mark.slow
@@ -158,7 +153,7 @@ def test_a_silent_catalog_blocks_neither_other_workers_nor_drop_database(bare, d
         await_change("engine_report_due_timestamp_seconds")
         assert metric(DUE, "silent")
         db.execute("DROP DATABASE silent")
-    wait_until("the removal of the series", lambda: '"silent"' not in scrape())
+    wait_until("the removal of the series", lambda: '"silent"' not in scrape(HTTP))
 
 
 @pytest.mark.slow
@@ -182,7 +177,7 @@ def test_a_dead_store_shows_as_an_error(bare, db, stack):
 def test_the_series_end_when_the_collection_is_turned_off(db):
     await_state("t", "ok")
     configure(db, "status_interval", 0)
-    wait_until("the removal of the series", lambda: "coldfront_status_" not in scrape())
+    wait_until("the removal of the series", lambda: "coldfront_status_" not in scrape(HTTP))
     # The first report does not wait for the interval, but the second does.
     configure(db, "status_interval", "1d")
     await_state("t", "ok")

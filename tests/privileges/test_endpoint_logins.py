@@ -13,6 +13,7 @@ import pytest
 import requests
 from bare import Bare
 from conftest import SCRATCH
+from metrics import scrape
 from ports import free_port
 from rest_endpoint import PASSWORD, Endpoint, running
 from stack import PG_HOME, wait_until
@@ -207,4 +208,4 @@ def test_postgresql_runs_it_on_request(site, db):
     supervise("engine")
     supervise("engine, endpoint")
     assert endpoint.accepts(token)
-    assert 'coldfront_endpoint_requests_total{status="200"} 1' in requests.get(f"http://{metrics}/metrics", timeout=60).text
+    assert 'coldfront_endpoint_requests_total{status="200"} 1' in scrape(metrics)

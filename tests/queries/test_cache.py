@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import random
 import subprocess
-import urllib.request
 from contextlib import contextmanager
 
 import lake
 import pytest
+from metrics import engine_counter
 from probe import create, fails, fill
 from scans import counts
 from stack import PG_HOME, free_port
@@ -49,11 +49,6 @@ def segments(pg):
     return sorted((pg.data / "coldfront/pgsql_tmp/cache").iterdir())
 
 
-def metric(name):
-    with urllib.request.urlopen(f"http://{METRICS}/metrics", timeout=5) as answer:
-        return sum(float(line.split()[-1]) for line in answer.read().decode().splitlines() if line.startswith(f"coldfront_engine_cache_{name}"))
-
-
 def restart(pg):
     pg.stop()
     pg.start()
@@ -64,14 +59,14 @@ def test_blocks_are_fetched_once_and_survive_a_restart(pg, gates):
     query, expected = load(pg, "once")
     with pg.connect() as db:
         assert counts(db, query)["requests"] >= 4
-    assert metric("misses_total") >= 4
+    assert engine_counter(METRICS, "cache_misses") >= 4
     before = gates.store.pieces
     for tier in ("memory", "disk"):
         with pg.connect() as db:
             found = counts(db, query)
             assert found["requests"] == 0 and found["hits"] >= 4
             assert db.execute(query).fetchone() == expected
-        assert gates.store.pieces == before and metric(f'hits_total{{tier="{tier}"}}') >= 4
+        assert gates.store.pieces == before and engine_counter(METRICS, "cache_hits", tier=tier) >= 4
         restart(pg)
 
 

@@ -1,20 +1,17 @@
 """Columns that a limit or a filter only passes on are read only for the rows that remain, in every kind of table and scan."""
 
 import os
-import re
-import urllib.request
 
 import pytest
 from archive import Archiver
-from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
-from ports import free_port
+from metrics import engine_counter
+from orders import Shop
 from scans import counts
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
-METRICS = f"127.0.0.1:{free_port()}"
 LAYOUTS = ("decoupled", "by_rows", "by_partitions")
 COLUMNS = "id integer, at date NOT NULL, spend numeric(10,2), token text, doc text, props jsonb, tags text[]"
 # Each of the three large columns takes about eight blocks of 256 kB. A tenth of the rows is hot.
@@ -49,8 +46,7 @@ OTHERS = (
 
 @pytest.fixture(scope="module")
 def bare():
-    settings = {"coldfront.drain_ms": "0", "coldfront.engine_metrics_listen": METRICS}
-    with Bare(SCRATCH / f"deferred-columns-{os.getpid()}", jit="off", **settings) as bare, bare.connect() as db:
+    with Shop(SCRATCH / f"deferred-columns-{os.getpid()}", jit="off") as bare, bare.connect() as db:
         db.execute("".join(f"CREATE SCHEMA {name};" for name in ("heap", *LAYOUTS)))
         db.execute(f"""
             CREATE TABLE heap.t ({COLUMNS}); CREATE TABLE decoupled.t ({COLUMNS}) USING iceberg; CREATE TABLE by_rows.t ({COLUMNS});
@@ -86,6 +82,7 @@ def blocks(db, query):
     return found["requests"] + found["hits"]
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize("scan", SCANS)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_few_rows_read_a_few_pages(db, layout, scan):
@@ -179,12 +176,11 @@ def test_row_groups_that_the_compactor_has_merged(bare, db):
     compare(db, "merged", query)
 
 
-def blocks_so_far():
-    with urllib.request.urlopen(f"http://{METRICS}/metrics") as answer:
-        return sum(map(int, re.findall(r"^coldfront_engine_cache_(?:hits|misses)_total.* (\d+)$", answer.read().decode(), re.MULTILINE)))
+def blocks_so_far(bare):
+    return engine_counter(bare.pg, "cache_hits") + engine_counter(bare.pg, "cache_misses")
 
 
-def test_a_policy_does_not_make_a_few_rows_cost_more(db):
+def test_a_policy_does_not_make_a_few_rows_cost_more(bare, db):
     """EXPLAIN hides its counts from a role to which a policy applies, so the engine's metrics measure the work."""
     db.execute("""CREATE TABLE guarded USING iceberg AS TABLE heap.t; CREATE ROLE tenant; GRANT SELECT ON guarded TO tenant;
                   ALTER TABLE guarded ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON guarded USING (spend > 900)""")
@@ -194,8 +190,8 @@ def test_a_policy_does_not_make_a_few_rows_cost_more(db):
     for rest in ("ORDER BY id DESC LIMIT 5", "WHERE token = md5('2001')"):
         expected = db.execute(f"SELECT * FROM (SELECT * FROM heap.t WHERE spend > 900) t {rest}").fetchall()
         db.execute("SET ROLE tenant")
-        before = blocks_so_far()
+        before = blocks_so_far(bare)
         is_equal = db.execute(f"SELECT * FROM guarded {rest}").fetchall() == expected
         assert is_equal, rest
-        assert 0 < blocks_so_far() - before <= whole / 2, rest
+        assert 0 < blocks_so_far(bare) - before <= whole / 2, rest
         db.execute("RESET ROLE")

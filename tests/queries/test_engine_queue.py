@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import re
-import urllib.request
 from contextlib import ExitStack, contextmanager
 
 import pytest
 from bare import Bare
 from conftest import SCRATCH
 from engine_load import JOIN, LOOKUP, REPORT, at_once, load, pause_cursor
+from metrics import engine_counter, scrape, total
 from ports import free_port
 from probe import Running, fails, waits_for
 from stack import wait_until
@@ -45,9 +44,8 @@ def expected(bare):
         return db.execute(REPORT).fetchall()
 
 
-def metric(name: str) -> float:
-    with urllib.request.urlopen(f"http://127.0.0.1:{PORT}/metrics") as answer:
-        return sum(map(float, re.findall(rf"^coldfront_engine_{re.escape(name)}.* ([\d.]+)$", answer.read().decode(), re.MULTILINE)))
+def queued() -> float:
+    return total(scrape(PORT), "engine_queued_statements")
 
 
 def cancel(statement: Running) -> None:
@@ -65,15 +63,15 @@ def occupied(bare, count=10):
     with ExitStack() as stack:
         for _ in range(count):
             stack.callback(cancel, Running(stack.enter_context(bare.connect()), ENDLESS))
-        wait_until("the reports to queue", lambda: metric("queued_statements") >= count - 4)
+        wait_until("the reports to queue", lambda: queued() >= count - 4)
         yield
 
 
 @pytest.mark.slow
 def test_many_reports_at_once(bare, expected):
-    before = metric("repeated_statements_total")
+    before = engine_counter(PORT, "repeated_statements")
     assert at_once(bare, 12, lambda db, _: db.execute(REPORT).fetchall()) == [expected] * 12
-    assert metric("repeated_statements_total") > before
+    assert engine_counter(PORT, "repeated_statements") > before
 
 
 def test_the_wait_can_be_seen_and_canceled_and_others_pass_it(bare, db, expected):
@@ -90,17 +88,17 @@ def test_the_wait_can_be_seen_and_canceled_and_others_pass_it(bare, db, expected
         waiting.execute("SET statement_timeout = 200")
         fails(waiting, REPORT, "57014")
     assert db.execute(REPORT).fetchall() == expected
-    assert metric("queued_statements") == 0
+    assert queued() == 0
 
 
 @pytest.mark.slow
 def test_paused_cursors_starve_nobody_and_lose_no_row(bare, db, expected):
-    before = metric("parked_streams_total")
+    before = engine_counter(PORT, "parked_streams")
     with ExitStack() as stack:
         cursors = [stack.enter_context(bare.connect()) for _ in range(10)]
         first_rows = [pause_cursor(cursor) for cursor in cursors]
         assert db.execute(REPORT).fetchall() == expected
-        assert metric("parked_streams_total") > before
+        assert engine_counter(PORT, "parked_streams") > before
         for cursor, first in list(zip(cursors, first_rows, strict=True))[::9]:
             ids = [row[0] for row in first + cursor.execute("FETCH ALL FROM paused").fetchall()]
             assert sorted(ids) == list(range(1, ROWS + 1))
@@ -148,10 +146,10 @@ def test_a_statement_that_starts_again_reads_the_same_state(bare, db):
 def test_a_statement_that_fails_alone_still_fails(bare, db):
     with bare.connect() as other:
         pause_cursor(other)
-        before = metric('repeated_statements_total{cause="memory"')
+        before = engine_counter(PORT, "repeated_statements", cause="memory")
         db.execute("SET temp_file_limit = '1MB'")
         fails(db, "SELECT count(DISTINCT a.token || b.token) FROM sales AS a JOIN sales AS b USING (amount)", "53200", "53400")
-        assert metric('repeated_statements_total{cause="memory"') == before + 1
+        assert engine_counter(PORT, "repeated_statements", cause="memory") == before + 1
         assert other.execute("MOVE ALL FROM paused").rowcount == ROWS - 10
 
 

@@ -1,8 +1,6 @@
 """Query shapes that the engine gets wrong or cannot run give the result of heap tables, for an ordinary role."""
 
 import os
-import re
-import urllib.request
 from pathlib import Path
 
 import psycopg
@@ -10,6 +8,7 @@ import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
+from metrics import scrape, series
 from ports import free_port
 from probe import is_one_engine_query
 
@@ -159,9 +158,7 @@ def test_long_and_deep_conditions(app):
 
 def test_fallbacks_are_counted(app):
     def counts():
-        with urllib.request.urlopen(f"http://{METRICS}/metrics") as response:
-            found = re.findall(r'coldfront_engine_pushdown_fallbacks_total\{cause="(\w+)"\} (\d+)', response.read().decode())
-        return {cause: int(count) for cause, count in found}
+        return {labels["cause"]: count for labels, count in series(scrape(METRICS), "engine_pushdown_fallbacks_total")}
 
     for cause, script in {
         "bind": "SELECT count(*) FROM t LEFT JOIN r ON r.id = t.id OR t.a = ANY ('{}')",

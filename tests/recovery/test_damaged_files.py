@@ -7,7 +7,6 @@ import json
 import os
 import re
 import subprocess
-import urllib.request
 import uuid
 import zlib
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ import recovery
 from bare import Bare
 from conftest import SCRATCH
 from damage import flip, flipped, forget_files, kind_of
+from metrics import scrape, series
 from ports import free_port
 from probe import engine_of, fails
 from stack import PG_HOME, Postgres, wait_until
@@ -41,8 +41,8 @@ class Server:
         return self.db.execute("SELECT state FROM coldfront.table_status('1 min') WHERE relation = %s::regclass", [table]).fetchone()[0]
 
     def gauge(self, table: str) -> int:
-        with urllib.request.urlopen(f"http://{self.pg.settings['coldfront.engine_metrics_listen']}/metrics", timeout=30) as response:
-            return int(re.search(rf'coldfront_damaged_files{{.*table="public.{table}"}} (\d+)', response.read().decode())[1])
+        [(_, files)] = series(scrape(self.pg), "damaged_files", table=f"public.{table}")
+        return int(files)
 
     def repair(self, path: Path, source: Path | None = None) -> str:
         return self.db.execute(REPAIR, [str(path), source and str(source)]).fetchone()[0]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +14,7 @@ import pytest
 from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
+from metrics import scrape
 from ports import free_port
 from probe import create, fails
 from sample import program
@@ -152,8 +152,7 @@ def test_serve_verifies_on_a_schedule_and_exports_the_result(t: Table, tmp_path:
     config.write_text(f'[compactor]\nmetrics_listen = "{address}"\n[compactor.schedule]\nverify = "* * * * * *"\n')
 
     def exports(count: int) -> bool:
-        with urllib.request.urlopen(f"http://{address}/metrics") as response:
-            return f'damaged_files{{table="public.t",task="verify"}} {count}\n' in response.read().decode()
+        return f'damaged_files{{table="public.t",task="verify"}} {count}\n' in scrape(address)
 
     with subprocess.Popen(compactor.command(f"--config={config}", "serve"), env=compactor.environment()) as process:
         try:

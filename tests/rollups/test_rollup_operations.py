@@ -6,7 +6,6 @@ import copy
 import json
 import os
 from datetime import UTC, datetime
-from urllib.request import urlopen
 
 import lake
 import psycopg
@@ -17,6 +16,7 @@ from bare import Bare
 from conftest import SCRATCH
 from foreign import delete_equal
 from mesh import Mesh
+from metrics import scrape
 from ports import free_port
 from rollup_tables import COLUMNS, DAILY, MONTHLY, SETTINGS, Source, computed_rows, create, status
 from table_kinds import HEAP, HOT_SINCE
@@ -455,7 +455,7 @@ def test_a_rollup_follows_the_changes_of_a_subscription(bare):
 @pytest.mark.slow
 def test_automatic_refresh_and_metrics(bare):
     def metric(name: str, rollup: str) -> float | None:
-        lines = urlopen(f"http://{bare.pg.settings['coldfront.engine_metrics_listen']}/metrics").read().decode().splitlines()
+        lines = scrape(bare.pg).splitlines()
         return next((float(line.split()[-1]) for line in lines if line.startswith(f"coldfront_rollup_{name}") and f'.{rollup}"' in line), None)
 
     with bare.connect() as db:

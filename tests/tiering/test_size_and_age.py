@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import urllib.request
 
 import psycopg
 import pytest
@@ -14,6 +13,7 @@ from bare import Bare
 from cold_indexes import Twins, files, set_size, status
 from compact import Compactor
 from conftest import SCRATCH
+from metrics import engine_counter, scrape, total
 from ports import free_port
 from probe import Running, kill_engine
 from recovery import iceberg_table, standby_of
@@ -23,7 +23,6 @@ from wraparound import install_xid_skipping, skip_xids
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 METRICS = f"127.0.0.1:{free_port()}"
-QUERIES = 'statements_total{kind="query"'
 TIER = "CALL coldfront.tier_table('{}', time_column => 'ts', hot_period => '30 days')"
 
 
@@ -49,11 +48,6 @@ def tiered(bare: Bare, db, name: str, rows: int, hot: int = 100) -> Archiver:
     archiver = Archiver(bare, bare.dir, f"-c%20coldfront.pass_batch_rows%3D{rows // 4}")
     archiver.run(f"public.{name}")
     return archiver
-
-
-def metric(pattern: str) -> float:
-    with urllib.request.urlopen(f"http://{METRICS}/metrics") as answer:
-        return sum(map(float, re.findall(rf"^\w*{pattern}.* ([\d.]+)$", answer.read().decode(), re.MULTILINE)))
 
 
 def plan(db, query: str) -> str:
@@ -238,8 +232,8 @@ def test_the_instances_of_dropped_databases_close(bare, db):
             other.execute("CREATE EXTENSION coldfront")
             other.execute("CREATE TABLE public.t (id int) USING iceberg; SELECT count(*) FROM public.t")
         db.execute(f"DROP DATABASE dropped_{number} (FORCE)")
-    assert metric("coldfront_engine_instances") >= 7
-    wait_until("the idle instances to close", lambda: metric("coldfront_engine_instances") <= 5, 120)
+    assert total(scrape(METRICS), "engine_instances") >= 7
+    wait_until("the idle instances to close", lambda: total(scrape(METRICS), "engine_instances") <= 5, 120)
 
 
 def test_a_ctid_fetches_one_cold_row(bare, db):
@@ -290,9 +284,9 @@ def test_filters_spare_the_scans_of_an_index_that_does_not_fit(bare, db):
 
         wait_until("a filter", has_filters)
         assert status(db, "keyed_pkey").percent_covered < 100
-        began = metric(QUERIES)
+        began = engine_counter(METRICS, "statements", kind="query")
         twins.both("INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series(100001, 101000) AS i")
-        assert metric(QUERIES) - began < 100
+        assert engine_counter(METRICS, "statements", kind="query") - began < 100
         for _ in range(2):
             twins.both("INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series(1, 90000, 4999) AS i ON CONFLICT DO NOTHING")
             kill_engine(bare)

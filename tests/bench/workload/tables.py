@@ -6,9 +6,7 @@ it can refer to such a key.
 
 from __future__ import annotations
 
-import re
 import subprocess
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -19,6 +17,7 @@ import psycopg
 from archive import Archiver
 from bare import INSTALL
 from everyday import CITIES, CUTOFF, MONTHS, YEAR_MS, Database, below, one_of, pick
+from metrics import engine_requests, scrape
 from ports import free_port
 from write_clock import tiering_call
 
@@ -127,9 +126,7 @@ class Shop(Database):
 
         A backend does not wait for the rollback that ends its reads, so that could be counted for the next statement.
         """
-        with urllib.request.urlopen(f"http://{self.metrics}/metrics", timeout=60) as response:
-            lines = [line for line in response.read().decode().splitlines() if re.match(r"coldfront_engine_(statements|index_\w*seeks)_total", line)]
-        return sum(int(line.split()[-1]) for line in lines if not re.search('kind="(rollback|deltas|seek)"', line))
+        return engine_requests(scrape(self.metrics), "rollback", "deltas")
 
     def load(self) -> None:
         with self.connect(dbname="postgres") as admin:

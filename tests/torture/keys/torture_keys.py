@@ -19,7 +19,6 @@ import subprocess
 import sys
 import threading
 import time
-import urllib.request
 import uuid
 from collections import Counter
 from collections.abc import Callable
@@ -34,6 +33,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lib"))
 import cold_indexes  # noqa: E402
 from bare import Bare  # noqa: E402
 from leave import leave  # noqa: E402
+from metrics import scrape  # noqa: E402
 from stack import LOCAL, PG_HOME, free_port, wait_until  # noqa: E402
 
 WRITERS, KEYS = 16, 1000
@@ -122,9 +122,8 @@ class Load:
 
     def count_work(self) -> None:
         """Adds what the engine has done since the last call. What it does just before a kill is not counted."""
-        with self.counting, suppress(OSError, http.client.HTTPException), urllib.request.urlopen(f"http://{METRICS}/metrics", timeout=5) as response:
-            text = response.read().decode()
-            now = Counter({name: int(count) for name, count in WORK.findall(text)})
+        with self.counting, suppress(OSError, http.client.HTTPException):
+            now = Counter({name: int(count) for name, count in WORK.findall(scrape(METRICS))})
             self.counts.update(now - self.last_work if now >= self.last_work else now)
             self.last_work = now
 
