@@ -9,7 +9,6 @@ from conftest import SCRATCH
 from delta_work import delta_reads
 from orders import Shop
 from probe import Running, fails, waits_for
-from waiting import wait_until
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 ROWS = 600
@@ -214,8 +213,7 @@ def test_a_tombstone_follows_a_row_that_is_frozen_after_its_group_was_read(shop,
             writer.execute(f"SET coldfront.whole_queries = off; BEGIN; DECLARE c CURSOR FOR SELECT v FROM s.t WHERE v = {100 + ROWS}; FETCH c")
             vacuum = Running(cleaner, "VACUUM (FREEZE) s.t")
             try:
-                is_waiting = f"SELECT wait_event = 'BufferPin' FROM pg_stat_activity WHERE pid = {vacuum.pid}"
-                wait_until("VACUUM waits for the cursor", lambda: watcher.execute(is_waiting).fetchone()[0], 20)
+                waits_for(watcher, vacuum.pid, "BufferPin")
                 assert db.execute("UPDATE t SET v = 10 WHERE v = 7").rowcount == 1
             finally:
                 writer.execute("COMMIT")

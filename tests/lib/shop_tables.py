@@ -10,6 +10,7 @@ import psycopg
 from archive import Archiver
 from bare import Bare
 from forced_plans import nodes
+from orders import Shop
 from table_kinds import HEAP, Table, make_cold
 from table_kinds import KINDS as FORMS
 
@@ -27,7 +28,7 @@ ORDERS = f"""SELECT i, CASE WHEN i <= {COLD_ROWS} THEN date '2020-01-01' + i / 1
 
 @contextmanager
 def server(directory: Path) -> Iterator[Bare]:
-    with Bare(directory, fsync="off") as bare:
+    with Shop(directory) as bare:
         with bare.connect() as db:
             db.execute(SHOPS)
             tables = [Table(schema, "orders", kind) for schema, kind in SCHEMAS.items()]
@@ -38,7 +39,8 @@ def server(directory: Path) -> Iterator[Bare]:
                 db.execute(f"CREATE SCHEMA {table.schema}; {shifted if table.kind.tiering else table.create(columns)}")
                 db.execute(f"CREATE INDEX ON {table} (ts); CREATE INDEX ON {table} (customer); INSERT INTO {table} {ORDERS}")
             make_cold(db, Archiver(bare, directory), tables)
-            db.execute("ANALYZE")
+            # A sample of all rows gives the same plans in every run.
+            db.execute(f"SET default_statistics_target = {ROWS // 250}; ANALYZE")
         yield bare
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import contextmanager
 
 import psycopg
@@ -10,7 +11,7 @@ import shop_tables
 from conftest import SCRATCH
 from shop_tables import KINDS, engine_rows, executed, trial
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TENANT = "shop <= current_setting('app.shops')::int"
 POLICIES = {
@@ -41,7 +42,7 @@ PROBES = ["code::int > 0", "1 / (shop - 19) < 5", "(shop / 19 * 40000)::smallint
 
 @pytest.fixture(scope="module")
 def bare():
-    with shop_tables.server(SCRATCH / "policies_in_engine") as started:
+    with shop_tables.server(SCRATCH / f"policies-in-engine-{os.getpid()}") as started:
         with started.connect() as db:
             db.execute("CREATE ROLE tenant; GRANT pg_read_all_data TO tenant")
         yield started
@@ -61,18 +62,20 @@ def answers(db, queries):
     return [sorted(db.execute(query).fetchall(), key=repr) for query in queries]
 
 
+@pytest.mark.slow(keep=len(POLICIES | OTHER_POLICIES))
+@pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("name", POLICIES | OTHER_POLICIES)
-def test_reports_have_the_rows_of_the_policies(bare, name):
+def test_reports_have_the_rows_of_the_policies(bare, kind, name):
     policies = (POLICIES | OTHER_POLICIES)[name]
     with restricted(bare, "heap", policies) as db:
         expected = answers(db, REPORTS)
-    for kind in KINDS:
-        with restricted(bare, kind, policies) as db:
-            assert answers(db, REPORTS) == expected, kind
-            if name in POLICIES:
-                assert [engine_rows(db, report) < 200 for report in REPORTS[:3]] == [True] * 3, kind
+    with restricted(bare, kind, policies) as db:
+        assert answers(db, REPORTS) == expected
+        if name in POLICIES:
+            assert [engine_rows(db, report) < 200 for report in REPORTS[:3]] == [True] * 3
 
 
+@pytest.mark.slow(keep=["setting-by_partitions", "list-iceberg"])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("name", ["setting", "list"])
 def test_the_expressions_of_a_query_never_see_a_hidden_row(bare, kind, name):
@@ -86,6 +89,7 @@ def test_the_expressions_of_a_query_never_see_a_hidden_row(bare, kind, name):
         assert not any("Engine Fallback" in node for query in queries for node in executed(db, query))
 
 
+@pytest.mark.slow(keep=["iceberg", "by_rows"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_counts_of_a_plan_do_not_depend_on_hidden_rows(bare, kind):
     def counts(db, condition):

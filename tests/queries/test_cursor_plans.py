@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 import shop_tables
 from conftest import SCRATCH
 from forced_plans import explain, nodes, uses_cold_index
 from shop_tables import KINDS, ROWS, engine_rows, trial
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SORTED = {
     "newest": "SELECT ts FROM orders ORDER BY ts DESC",
@@ -19,7 +21,7 @@ SORTED = {
 
 @pytest.fixture(scope="module")
 def bare():
-    with shop_tables.server(SCRATCH / "cursor_plans") as started:
+    with shop_tables.server(SCRATCH / f"cursor-plans-{os.getpid()}") as started:
         yield started
 
 
@@ -40,6 +42,7 @@ def test_a_cursor_finds_its_rows_through_an_index(bare, kind):
     assert_like_heap(bare, kind, "DECLARE c CURSOR FOR SELECT * FROM orders WHERE id = 7", "FETCH ALL c", "FETCH BACKWARD ALL c")
 
 
+@pytest.mark.slow(keep=4)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("query", SORTED)
 def test_a_sorted_cursor_does_not_sort_the_cold_rows_for_its_first_page(bare, kind, query):
@@ -57,6 +60,7 @@ def test_the_row_of_such_a_cursor_can_be_changed(bare, kind):
         assert_like_heap(bare, kind, f"DECLARE c CURSOR FOR {query}", *changes, "FETCH 5 c", "SELECT count(*), sum(amount) FROM orders")
 
 
+@pytest.mark.slow(keep=["iceberg"])
 @pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
 def test_a_cursor_between_two_large_writes_sees_only_the_first(bare, kind):
     # The first call leaves a cached plan from a time at which the transaction had not written to the lake.

@@ -3,8 +3,8 @@
 import os
 
 import pytest
-from bare import Bare
 from conftest import SCRATCH
+from orders import Shop
 from probe import is_one_engine_query
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -23,7 +23,7 @@ INSTANTS = f"""
 
 @pytest.fixture(scope="module")
 def db():
-    with Bare(SCRATCH / f"date-trunc-{os.getpid()}", jit="off") as bare, bare.connect(prepare_threshold=None) as db:
+    with Shop(SCRATCH / f"date-trunc-{os.getpid()}", jit="off") as bare, bare.connect(prepare_threshold=None) as db:
         db.execute("SET TimeZone = 'UTC'; CREATE TABLE heap (id serial, at timestamptz); CREATE TABLE lake (id integer, at timestamptz) USING iceberg")
         for order in ("at", "at DESC", "md5(at::text)"):
             db.execute(f"INSERT INTO heap (at) SELECT at FROM ({INSTANTS}) AS x ORDER BY {order}")

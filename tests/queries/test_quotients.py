@@ -7,8 +7,8 @@ from decimal import Decimal
 
 import psycopg
 import pytest
-from bare import Bare
 from conftest import SCRATCH
+from orders import Shop
 from probe import is_one_engine_query
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -57,7 +57,7 @@ def number(rng, whole, scale):
 @pytest.fixture(scope="module")
 def db():
     rng = random.Random(SEED)
-    with Bare(SCRATCH / f"quotients-{os.getpid()}", jit="off") as bare, bare.connect(prepare_threshold=None) as db:
+    with Shop(SCRATCH / f"quotients-{os.getpid()}", jit="off") as bare, bare.connect(prepare_threshold=None) as db:
         db.execute(f"CREATE TABLE heap ({COLUMNS}); CREATE TABLE lake ({COLUMNS}) USING iceberg")
         with db.cursor().copy("COPY heap FROM STDIN") as copy:
             for row in range(ROWS):

@@ -3,9 +3,9 @@
 import os
 
 import pytest
-from bare import Bare
 from conftest import SCRATCH
 from forced_plans import nodes
+from orders import Shop
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
@@ -14,7 +14,7 @@ COLD_ROWS = 5000
 
 @pytest.fixture(scope="module")
 def bare():
-    with Bare(SCRATCH / f"scan-work-{os.getpid()}") as bare, bare.connect() as db:
+    with Shop(SCRATCH / f"scan-work-{os.getpid()}") as bare, bare.connect() as db:
         db.execute(f"""CREATE TABLE heap AS SELECT i AS id, 0 AS gone, i % 50 AS shop, nullif('note ' || i % 9, 'note 0') AS note, to_jsonb(i) AS doc,
                               now() - CASE WHEN i <= {COLD_ROWS} THEN interval '1 year' ELSE '0' END + i * interval '1 s' AS ts
                          FROM generate_series(1, {COLD_ROWS + 100}) AS i;

@@ -4,9 +4,9 @@ import itertools
 import os
 
 import pytest
-from bare import Bare
 from conftest import SCRATCH
 from forced_plans import nodes
+from orders import Shop
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
@@ -25,7 +25,7 @@ EXTREMES = {"date": ["5874897-12-31", "294277-01-01"], "timestamp": ["294276-12-
 
 @pytest.fixture(scope="module")
 def bare():
-    with Bare(SCRATCH / f"time-bounds-{os.getpid()}", timezone="UTC") as bare, bare.connect() as db:
+    with Shop(SCRATCH / f"time-bounds-{os.getpid()}", timezone="UTC") as bare, bare.connect() as db:
         db.execute("""CREATE TABLE heap AS SELECT row_number() OVER () AS id, t::date AS d, t AS ts, t::timestamptz AS tz
                         FROM (SELECT c + n * interval '15 min' FROM unnest(%s::timestamp[]) AS c, generate_series(-500, 200) AS n
                               UNION ALL VALUES (NULL::timestamp), ('4714-11-24 BC'), ('200000-01-01')) AS v (t)""".replace(
@@ -33,7 +33,8 @@ def bare():
         db.execute("""INSERT INTO heap (id, d) VALUES (-1, '5874897-12-31'), (-2, '294277-01-01');
                       CREATE TABLE lake USING iceberg AS TABLE heap;
                       CREATE TABLE events_heap AS SELECT i AS id, t::date AS d, t AS ts, t::timestamptz AS tz
-                        FROM generate_series(1, 6000) AS i, LATERAL (SELECT localtimestamp - i * interval '3 hours') AS v (t);
+                        FROM generate_series(1, 6000) AS i,
+                             LATERAL (SELECT CASE WHEN i <= 200 THEN localtimestamp ELSE '2022-01-01' END - i * interval '3 hours') AS v (t);
                       CREATE TABLE events AS TABLE events_heap""")
         db.execute("SELECT coldfront.drain('lake')")
         db.execute("CALL coldfront.tier_table('events', time_column => 'tz', hot_period => '30 days')")
@@ -74,7 +75,8 @@ def test_the_engine_agrees_with_a_heap_where_the_clock_changes(db, zone):
 @pytest.mark.parametrize("statement", ["UPDATE {} SET id = 0 WHERE {}", "SELECT id FROM {} WHERE {} AND random() < 2"])
 def test_the_engine_returns_only_the_rows_within_a_bound(db, statement, column, kind):
     db.execute("SET TimeZone = 'America/New_York'")
-    condition = f"{column} < (now() - interval '700 days')::{kind}"
+    # The planner cannot fold this bound, although it is the same on every day.
+    condition = f"{column} < (timestamptz '2020-02-01 12:34' + (now() - now()))::{kind}"
     with db.transaction(force_rollback=True):
         expected = db.execute(statement.format("events_heap", condition)).rowcount
         assert 0 < expected == cold_scan(db, statement.format("events", condition))["Engine Rows"] < 500

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 import shop_tables
 from conftest import SCRATCH
@@ -9,7 +11,7 @@ from forced_plans import explain, nodes
 from probe import Running, waits_for
 from shop_tables import KINDS, engine_rows, trial
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 JOIN = "FROM shops AS s JOIN orders AS o ON o.shop = s.id"
 REPORT = f"SELECT s.name, sum(o.amount) {JOIN} GROUP BY 1"
@@ -34,7 +36,7 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def bare():
-    with shop_tables.server(SCRATCH / "wrapped_reports") as started:
+    with shop_tables.server(SCRATCH / f"wrapped-reports-{os.getpid()}") as started:
         yield started
 
 

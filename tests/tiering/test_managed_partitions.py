@@ -24,7 +24,8 @@ ROWS = """SELECT i, current_date - i * interval '70 minutes', i % 7, i % 1000 / 
 
 @pytest.fixture(scope="module")
 def bare():
-    with Bare(SCRATCH / f"managed-{os.getpid()}", timezone="UTC") as made:
+    # The drain worker would complete a summary that a test has cut down.
+    with Bare(SCRATCH / f"managed-{os.getpid()}", timezone="UTC", **{"coldfront.drain_ms": "0"}) as made:
         with made.connect() as db:
             db.execute("CREATE ROLE app; CREATE ROLE other; GRANT ALL ON SCHEMA public TO app, other")
         yield made
