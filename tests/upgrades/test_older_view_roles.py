@@ -82,15 +82,6 @@ def test_the_users_of_a_view_with_security_invoker_cannot_bypass_its_rule(db):
     assert db.execute("SELECT * FROM coldfront.check() WHERE severity = 'error'").fetchall() == []
 
 
-def test_the_writers_of_a_view_with_a_rule_still_get_numbers(db):
-    unguarded(db, "CREATE RULE tell AS ON INSERT TO public.t DO ALSO NOTIFY inserted; GRANT USAGE ON SEQUENCE public.t_id TO PUBLIC")
-    insert = "SET ROLE app; INSERT INTO t (v) VALUES ('after'); RESET ROLE"
-    db.execute(insert)
-    db.execute(CONVERT)
-    db.execute(insert)
-    assert db.execute("SELECT has_sequence_privilege('public', 't_id', 'USAGE')").fetchone() == (False,)
-
-
 def test_a_comment_does_not_make_an_identity_of_any_type(db):
     db.execute(f"SET ROLE {new_role(db)}; CREATE TABLE u (id text NOT NULL) USING iceberg; CREATE SEQUENCE s OWNED BY u.id")
     db.execute(f"COMMENT ON SEQUENCE s IS '{IDENTITY}'; {AS_DUMP}")
@@ -121,14 +112,3 @@ def test_an_assertion_of_an_owner_does_not_prevent_the_update():
         db.execute(f"RESET ALL; {FUNCTION.format('ASSERT false')}")
         db.execute("ALTER EXTENSION coldfront UPDATE")
         assert (kind(db, "kept.direct"), kind(db, "kept.undrained")) == ("v", "r")
-
-
-@pytest.mark.slow
-def test_a_dump_after_the_update_has_the_privileges_on_an_identity_sequence():
-    with stored.embedded("0.2.0") as server, server.connect() as db:
-        db.execute(f"CREATE SEQUENCE kept.numbers OWNED BY kept.direct.id; COMMENT ON SEQUENCE kept.numbers IS '{IDENTITY}'; {AS_DUMP}")
-        db.execute("""ALTER TABLE coldfront_cold."kept.direct" ALTER id SET DEFAULT nextval('kept.numbers'), ALTER id SET NOT NULL""")
-        db.execute("RESET ALL; GRANT USAGE ON SEQUENCE kept.numbers TO PUBLIC; GRANT ALL ON SEQUENCE kept.numbers TO app")
-        db.execute("ALTER EXTENSION coldfront UPDATE")
-        dump = server.pg.tool("pg_dump", "-s", "-d", db.info.dsn).stdout
-        assert [line for line in dump.splitlines() if "ON SEQUENCE kept.numbers" in line] == ["GRANT ALL ON SEQUENCE kept.numbers TO app;"]

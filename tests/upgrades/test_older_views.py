@@ -217,13 +217,15 @@ def test_the_writers_of_a_view_with_a_rule_for_insert_keep_its_identity(db):
     # Up to release 0.5.0, the writers relied on this privilege.
     db.execute(f"GRANT USAGE ON SEQUENCE t_id TO PUBLIC; {CONVERT}")
     assert_works_for_the_application(db, "t_table")
+    assert db.execute("SELECT has_sequence_privilege('public', 't_id', 'USAGE')").fetchone() == (False,)
 
 
 def test_a_dump_after_the_update_has_the_privileges_on_an_identity(bare, db):
     db.execute("GRANT USAGE ON SEQUENCE t_id TO PUBLIC; GRANT SELECT ON SEQUENCE t_id TO app")
     stored.pretend_release(db)
     db.execute("ALTER EXTENSION coldfront UPDATE")
-    assert "GRANT SELECT ON SEQUENCE public.t_id TO app" in bare.pg.tool("pg_dump", "-d", db.info.dsn, "--schema-only").stdout
+    dump = bare.pg.tool("pg_dump", "-d", db.info.dsn, "--schema-only").stdout
+    assert [line for line in dump.splitlines() if "ON SEQUENCE public.t_id " in line] == ["GRANT SELECT ON SEQUENCE public.t_id TO app;"]
 
 
 @pytest.mark.slow
