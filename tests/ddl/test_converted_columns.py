@@ -106,6 +106,7 @@ def test_all_readers_agree_before_and_after_compaction(t):
     assert [key.source_id for key in table.sort_order().fields] == [table.schema().find_field("ts").field_id]
 
 
+@pytest.mark.slow(keep=["rest"])
 @with_lakes("rest", "embedded")
 def test_other_engines_go_on_writing_the_former_type(t):
     t.run(CONVERT)
@@ -206,6 +207,7 @@ def test_a_partition_column_is_converted_without_new_files(t, layouts):
             t.compact()
 
 
+@pytest.mark.slow(keep=["embedded"])
 @with_lakes("rest", "embedded")
 def test_a_rollback_brings_back_files_of_the_former_partition_spec(t):
     partitioned(t, "month(ts)")
@@ -287,6 +289,7 @@ def test_the_time_zone_of_raw_sql_changes_no_value(t):
     t.agree(*QUERIES[:6])
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("method", ["rows", "partitions"])
 def test_a_tiered_table_goes_on_archiving(lakes, method):
     bare, is_partitioned = lakes["default"].server, method == "partitions"

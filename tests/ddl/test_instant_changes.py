@@ -227,6 +227,7 @@ def test_the_rewrite_of_a_numeric_partition_column_is_announced(t):
     assert column == "n" and "other partitions" in detail
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 @pytest.mark.parametrize("value", ["100.25", "100.125"])
 def test_a_numeric_sort_key_is_converted_without_new_files(t, value):
@@ -258,6 +259,7 @@ def test_xml_becomes_text_without_new_files(t):
     t.seen()
 
 
+@pytest.mark.slow(keep=["default"])
 @pytest.mark.postgres(18, "virtual generated columns")
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 def test_a_virtual_column_changes_no_file(t):
@@ -299,6 +301,7 @@ def test_a_virtual_column_survives_large_statements_and_a_dump():
             agree(restored, t.name, ROWS, "SELECT sum(twice) FROM @")
 
 
+@pytest.mark.slow(keep=["rest"])
 @pytest.mark.postgres(18, "virtual generated columns")
 @pytest.mark.parametrize("lake", ["rest", "default"])
 def test_a_large_table_stores_a_virtual_column_and_says_so(lakes, lake):

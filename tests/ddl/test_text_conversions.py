@@ -149,6 +149,7 @@ def test_arrays_with_a_trailer_and_domains_keep_their_values(t):
         t.compact()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 def test_a_composite_default_writes_no_file(t):
     pair = f"{SCHEMA}.{t.name}_pair"

@@ -84,13 +84,20 @@ def shop():
             db.execute("CREATE ROLE shop; CREATE EXTENSION pg_trgm SCHEMA pg_catalog; CREATE EXTENSION hstore SCHEMA pg_catalog")
         # The oracle has no indexes, so that it does not rely on the operator classes.
         create(shop, "heap", "heap", [])
-        for form in FORMS:
-            create(shop, form, form)
+        create(shop, "iceberg", "iceberg")
         yield shop
 
 
-@pytest.mark.slow(keep=1)
-@pytest.mark.parametrize("form", FORMS)
+@pytest.fixture(params=FORMS)
+def form(shop, request):
+    """A tiered table takes long to load, so it is created for the first case that needs it."""
+    with shop.connect() as db:
+        if db.execute("SELECT to_regnamespace(%s) IS NULL", [request.param]).fetchone()[0]:
+            create(shop, request.param, request.param)
+    return request.param
+
+
+@pytest.mark.slow(keep=["iceberg"])
 def test_a_selective_condition_fetches_few_rows(shop, form):
     with shop.session(form) as db:
         for condition in SELECTIVE:
@@ -100,7 +107,7 @@ def test_a_selective_condition_fetches_few_rows(shop, form):
             assert 0 < counts["Rows From Copies"] + counts["Rows From Pages"] <= len(db.execute(query).fetchall()) + 15, condition
 
 
-@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.slow(keep=["by_rows", "iceberg"])
 def test_top_n_queries_joins_and_writes_use_bitmaps(shop, form):
     for statement in [
         f"SELECT id FROM notes WHERE {WORDS.format('w77')} ORDER BY ts DESC, id LIMIT 9",

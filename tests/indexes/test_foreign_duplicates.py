@@ -179,6 +179,7 @@ def test_a_row_that_has_left_the_lake_is_reported(bare, db, others):
     assert reports(db) == []
 
 
+@pytest.mark.slow(keep=["trusted", "rows"])
 @pytest.mark.parametrize("form", ["iceberg", "trusted", "rows", "partitions"])
 def test_nulls_and_failed_checks_are_reported(bare, db, form):
     clause = {"rows": "", "partitions": "PARTITION BY RANGE (ts)"}.get(form, "USING iceberg")

@@ -52,6 +52,7 @@ def kind_of(table: str) -> str:
     return f"SELECT relkind FROM pg_class WHERE (relnamespace, relname) = ('public'::regnamespace, '{table}')"
 
 
+@pytest.mark.slow(keep=["server"])
 def test_a_created_table(sessions: Sessions) -> None:
     db, other = sessions
     db.execute(CREATE)

@@ -88,6 +88,7 @@ def test_argument_names_of_set_storage_secret(db):
             assert value(db, "SELECT payload FROM coldfront.storage_secret WHERE purpose = 'storage'") == {"S3": expected}, arguments
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize(("arguments", "in_lake"), [
     ("", 1), (", '{month(ts)}'", 1), (", p_write_path => 'lake'", 1), (", p_write_path => 'wal'", 0), (", '{month(ts)}', 'wal'", 0),
 ])  # fmt: skip

@@ -122,6 +122,7 @@ def test_a_damaged_file_is_not_offloaded(keyed_site, bucket_store):
         assert large_files(site.pg) == [damaged]
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("forgery", ["another object", "another bucket", "a flipped bit"])
 def test_a_forged_stub_file_gives_an_error(keyed_site, bucket_store, forgery):
     site, bucket, foreign = keyed_site, bucket_store.new_bucket(), bucket_store.new_bucket()

@@ -93,7 +93,7 @@ def test_a_warehouse_with_a_default_retention_takes_small_and_multipart_uploads(
         assert differences(db, "facts") == []
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("place", ["offloaded", "warehouse"])
 @pytest.mark.parametrize(
     ("status", "code", "problem", "remedy"),

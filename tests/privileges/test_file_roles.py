@@ -132,6 +132,7 @@ def test_no_file_of_any_feature_can_be_used(site, db):
     assert [name for name in kinds.values() if not is_refused(db, f"COPY mine TO '{name}' (FORMAT parquet)")] == []
 
 
+@pytest.mark.slow(keep=["stranger"])
 def test_offloaded_rows_stay_hidden_from_patterns(site, db):
     root = site.bucket.rpartition("/")[0]
     patterns = [f"{site.bucket}/files/*/*.parquet", f"{site.former}/files/*/*.parquet", f"{root}/**/*.parquet", f"{root}/*/f*/*/no*.parquet"]
@@ -142,6 +143,7 @@ def test_offloaded_rows_stay_hidden_from_patterns(site, db):
     assert db.execute(f"COPY mine FROM '{facts}'").rowcount == 2000
 
 
+@pytest.mark.slow(keep=["own"])
 def test_no_spelling_reaches_them(site, db):
     url, link = site.data_file(), site.bare.run_dir / f"link-{db.info.dbname}"
     path = next(path for path in site.paths() if "/lake/" in path and path.endswith(".parquet"))

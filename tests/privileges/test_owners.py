@@ -100,6 +100,7 @@ def shown(db: psycopg.Connection) -> list[int]:
     return [value(db, f"SELECT count(*) FROM coldfront.{report}") for report in REPORTS]
 
 
+@pytest.mark.slow(keep=["rows"])
 @pytest.mark.parametrize("method", METHODS)
 def test_an_owner_follows_the_guide(bare, db, superuser, method):
     create(db, method)
@@ -217,6 +218,7 @@ def test_the_session_of_a_program_refuses_a_user_s_code(db, superuser, schema):
         assert "privileged code must not" in describe(fails(superuser, statement, DENIED))
 
 
+@pytest.mark.slow(keep=["partitions"])
 @pytest.mark.parametrize("method", METHODS)
 def test_an_owner_s_dump_comes_back_tiered(bare, schema, db, method, tmp_path):
     def run(program: str, *arguments: str) -> None:

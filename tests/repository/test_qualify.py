@@ -69,6 +69,7 @@ def test_each_topic_runs_on_each_version():
         assert sorted(run_there) == sorted(topics if version == 18 else topics - {"repository"})
 
 
+@pytest.mark.slow
 def test_each_file_of_the_tests_belongs_to_a_run(own_files):
     """A file that no run depends on either never runs, or could change without voiding a result."""
     used = {path for name, files in own_files.items() if name not in ("lint", "repository") for path in files}
@@ -76,6 +77,7 @@ def test_each_file_of_the_tests_belongs_to_a_run(own_files):
     assert [path for path in tests if path not in used and not path.startswith((*UNUSED, "tests/repository/"))] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "depend"), [
     ("docs/limits.md", set()),
     ("README.md", set()),
@@ -180,6 +182,7 @@ def test_a_budget_starts_only_what_ends_in_time(clone):
     assert clone.qualify("MINUTES=0.9") == ["first", "second"], "measured durations replace the estimates"
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
 def test_an_interrupted_run_is_repeated(clone, number):
     # A background job of a script ignores SIGINT, so the runner must go on to SIGKILL.
@@ -214,6 +217,7 @@ def test_a_run_that_hangs_fails(clone):
     assert "| **timed out** |" in clone.make("qualify-report", fails=True)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("file", ["extension/src/lib.rs", "tests/second.py", ".local/pg18/lib/coldfront.so"])
 def test_a_change_during_a_run_voids_it(clone, file):
     printed = clone.make("qualify", "ONLY=second", fails=True, IN_second=f"echo >>{file}")

@@ -403,6 +403,7 @@ def test_current_of_needs_no_locking_clause(make, form, has_key):
     refused(t, "DECLARE c CURSOR FOR SELECT count(*) FROM {t}; FETCH c; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
 
 
+@pytest.mark.slow(keep=["wal-READ", "rows-REPEATABLE", "partitions-READ"])
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
 @pytest.mark.parametrize("form", ["heap", *FORMS])
 def test_current_of_in_a_locking_cursor_over_hot_rows(make, form, isolation):
@@ -417,6 +418,7 @@ def test_current_of_in_a_locking_cursor_over_hot_rows(make, form, isolation):
     assert t.rows(CONTENT) == [(1, 0), (2, 2)]
 
 
+@pytest.mark.slow(keep=["wal-3", "rows-1", "partitions-3"])
 @pytest.mark.parametrize("later_key", [1, 3])
 @pytest.mark.parametrize("form", ["heap", *FORMS])
 def test_a_stable_key_is_evaluated_when_the_scan_runs(make, form, later_key):

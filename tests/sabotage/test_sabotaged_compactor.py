@@ -133,6 +133,7 @@ def test_nothing_is_removed_from_an_incomplete_table(t: Victim, task: str, fault
     assert (t.directory / "orphan.parquet").exists() == (task == "expire")
 
 
+@pytest.mark.slow(keep=["expire-has", "orphans"])
 @pytest.mark.parametrize(("task", "fault"), [("expire", "checksum mismatch"), ("expire", "has 0 bytes"), ("orphans", "checksum mismatch")])
 def test_the_files_that_a_damaged_one_has_replaced_are_kept(t: Victim, task: str, fault: str) -> None:
     assert t.run("compact").returncode == 0

@@ -201,6 +201,7 @@ def test_a_newly_tiered_partitioned_table_locks_single_rows(bare, db, old):
     assert advice() == []
 
 
+@pytest.mark.slow(keep=["rows"])
 @pytest.mark.parametrize("form", ["wal", "rows", "partitions-wal"])
 def test_a_new_serial_column_numbers_the_oldest_rows_first(bare, db, form):
     t = Pair(bare, db, form, "id int", "INSERT INTO @ SELECT i, date '2020-01-01' + i FROM generate_series(1, 500) AS i")

@@ -242,6 +242,7 @@ def append_and_lose(table) -> None:
     append(table)
 
 
+@pytest.mark.slow(keep=["wal"])
 @pytest.mark.parametrize("path", ["wal", "lake"])
 def test_a_lost_file_of_theirs_does_not_keep_rows_out_of_the_lake(t, path):
     t.create("1a", columns="id int PRIMARY KEY, v text", path=path)

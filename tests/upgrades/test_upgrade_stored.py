@@ -126,7 +126,7 @@ def use_stored_token(source: psycopg.Connection, db: psycopg.Connection) -> None
     db.execute(f"SET coldfront.min_watermark = '{token}'")
 
 
-@pytest.mark.slow(keep=["stack-0.1.0", "embedded"], reason="only the update of 0.1.0 runs every migration")
+@pytest.mark.slow(keep=["stack-0.1.0"], reason="only the update of 0.1.0 runs every migration")
 @pytest.mark.parametrize("kind, release", [("stack", "0.1.0"), ("stack", "0.2.0"), ("embedded", "0.2.0")])
 def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
     relations = RELATIONS[release]
@@ -341,6 +341,7 @@ def test_hidden_and_converted_columns_are_read_and_completed(tmp_path):
         assert_equal_to_heap(db, ["kept.converted"])
 
 
+@pytest.mark.slow(keep=["False"])
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_offloaded_and_published_files_stay_in_use(bucket_store, is_restored):
     relations, twin = ["kept.tiered", "kept.published", "kept.converted"], "SELECT id, n, v FROM kept.published_was ORDER BY id"
@@ -422,7 +423,7 @@ def test_a_plain_dump_is_restored(release, tmp_path):
         assert_equal_to_heap(db, relations)
 
 
-@pytest.mark.slow(keep=["0.2.0---jobs=2", "0.4.0---clean", "0.6.0---jobs=2"])
+@pytest.mark.slow(keep=["0.4.0---clean", "0.6.0---jobs=2"])
 @pytest.mark.parametrize("how", ["--jobs=2", "--clean"])
 @pytest.mark.parametrize("release", [release for release in stored.RELEASES if stored.custom_dump(release).exists()])
 def test_the_dump_of_each_release_is_restored(release, how):
@@ -457,6 +458,7 @@ def test_the_dump_of_each_release_is_restored(release, how):
             assert_equal_to_heap(db, relations)
 
 
+@pytest.mark.slow(keep=["0.6.0"])
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
 def test_a_standby_replays_the_wal_of_a_release(release):
     with stored.standby(release) as server, server.connect() as db:
