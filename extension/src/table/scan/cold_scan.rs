@@ -3,7 +3,10 @@
 
 use pgrx::pg_sys;
 
-use super::sort_keys::SortKey;
+use super::{
+    sort_keys::SortKey,
+    sorted_batches::{self, Batches, Conditions},
+};
 use crate::{
     catalog::table_changes,
     deparse::table_rows,
@@ -44,7 +47,7 @@ pub fn in_scope<T>(snapshot: Snapshot<'_>, ignores_isolation: bool, f: impl FnOn
     if ignores_isolation { xact::ignoring_isolation(run) } else { run() }
 }
 
-/// A sorted scan asks for its first rows, and for more of them each time that those are used up.
+/// The order of a scan that asks for its rows in [batches](sorted_batches).
 #[derive(Clone, Copy, Default)]
 pub struct Order<'a> {
     pub keys: &'a [SortKey],
@@ -59,17 +62,14 @@ enum Sorting<'a> {
 }
 
 impl Order<'_> {
-    const GROWTH: i64 = 16;
-    /// The engine keeps a batch in memory. After one of this size, all rows are fetched and sorted on disk.
-    pub const LARGEST_BATCH: i64 = 200_000;
+    pub const LARGEST_BATCH: i64 = sorted_batches::LARGEST_BATCH;
 }
 
-/// The state of a sorted scan. Each batch begins with the first row again, because rows with equal keys have no fixed order.
-struct Batches {
-    /// The parameter of LIMIT.
-    limit: *mut pg_sys::ParamExternData,
-    fetched: i64,
-    returned: RowSet,
+/// What a sorted scan needs to start its next query.
+struct Continuation {
+    batches: Batches,
+    parameters: pg_sys::ParamListInfo,
+    nested: Nested,
 }
 
 /// After an error, PostgreSQL releases what an open scan holds.
@@ -91,7 +91,7 @@ pub struct ColdScan {
     needs_only_values: bool,
     /// Otherwise the first output is NULL, and the engine sends neither the file nor the position of each row.
     has_ids: bool,
-    batches: Option<Batches>,
+    continuation: Option<Continuation>,
 }
 
 impl ColdScan {
@@ -159,34 +159,41 @@ impl ColdScan {
                 has_ids: !request.nested.needs_only_values
                     || request.nested.may_stop_early
                     || !matches!(sorting, Sorting::InBatches(Order { first_batch: 0, .. })),
-                batches: None,
+                continuation: None,
             };
-            let query = memory.run(|| scan.query(Builder::current(), lake, request));
-            let values = memory.run(|| match sorting {
-                Sorting::InBatches(order) => scan.sort(query, request, order),
-                Sorting::ByTime => {
-                    let time = lake.upper_bound.and_then(|cutoff| scan.output_of(cutoff.key));
-                    (*query.as_ptr()).sortClause =
-                        node::list(time.into_iter().chain([0]).map(|at| ascending(query, at)));
-                    std::ptr::null_mut()
+            let query = memory.run(|| {
+                let (query, conditions) = scan.query(Builder::current(), lake, request);
+                match sorting {
+                    Sorting::InBatches(Order { first_batch: 0, .. }) => query.as_ptr(),
+                    Sorting::InBatches(Order { keys, first_batch }) => {
+                        scan.sort(query, request, keys);
+                        // Without keys, the caller counts on the conditions. A writer remembers each row that it gets.
+                        let may_widen = !keys.is_empty() && !request.nested.is_for_write;
+                        let batches = Batches::new((query, conditions), request.parameters, first_batch, may_widen);
+                        let (parameters, nested) = (pg_sys::copyParamList(request.parameters), request.nested.clone());
+                        scan.continuation.insert(Continuation { batches, parameters, nested }).batches.query()
+                    }
+                    Sorting::ByTime => {
+                        let time = lake.upper_bound.and_then(|cutoff| scan.output_of(cutoff.key));
+                        (*query.as_ptr()).sortClause =
+                            node::list(time.into_iter().chain([0]).map(|at| ascending(query, at)));
+                        query.as_ptr()
+                    }
                 }
             });
-            scan.description = scan.in_scope(request.snapshot, || {
-                let (text, parameters, none) = (c"".as_ptr(), request.parameters, std::ptr::null_mut());
-                let plan =
-                    || pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query.as_ptr(), text, 0, parameters));
-                let (plan, receiver) = (config::with_all_relation_kinds(plan), pg_sys::None_Receiver);
-                let snapshot = pg_sys::GetActiveSnapshot();
-                let description = pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, values, none.cast(), 0);
-                (*plan).jitFlags = 0;
-                request.nested.clone().apply(|| pg_sys::standard_ExecutorStart(description, flags));
-                description
-            });
+            let nested = request.nested.clone();
+            scan.description =
+                scan.in_scope(request.snapshot, || start_executor(query, request.parameters, nested, flags));
             scan
         })
     }
 
-    unsafe fn query<'a>(&mut self, build: Builder<'a>, lake: &Lake, request: &Request<'a>) -> Tree<'a, pg_sys::Query> {
+    unsafe fn query<'a>(
+        &mut self,
+        build: Builder<'a>,
+        lake: &Lake,
+        request: &Request<'a>,
+    ) -> (Tree<'a, pg_sys::Query>, Conditions<'a>) {
         let (query, changes) = (table_rows::empty_query(build, lake.foreign_table), table_changes::of(lake.table));
         let column = |number: i16| {
             assert!(number > 0, "conditions on system columns and whole rows stay in PostgreSQL");
@@ -218,18 +225,18 @@ impl ColdScan {
             // The engine takes no keyset with values that could fail. The query runs only now, so they are constant.
             Some(if copy.is::<pg_sys::RowCompareExpr>() { copy.estimated(planner()) } else { copy })
         };
-        let mut conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
-        self.is_exact = conditions.len() == request.conditions.len();
-        conditions.extend(lake.upper_bound.and_then(|cutoff| {
+        let optional: Vec<_> = request.conditions.iter().filter_map(translate).collect();
+        self.is_exact = optional.len() == request.conditions.len();
+        let mut required = Vec::from_iter(lake.upper_bound.and_then(|cutoff| {
             // A statement may be replacing the time column of a table that is tiered by rows.
             let key = column(cutoff.key);
             assert!(key.is_some() || lake.keeps_hot_rows, "a partition key cannot be dropped");
             // SAFETY: the time column has the type of the cutoff.
             Some(unsafe { cutoff.condition(key?.node(), true) }.node())
         }));
-        conditions.extend(lake.is_hidden.then(|| build.boolean(false)));
-        query.set_where_clause(Some(build.and(conditions)));
-        query
+        required.extend(lake.is_hidden.then(|| build.boolean(false)));
+        query.set_where_clause(Some(build.and(optional.iter().chain(&required).copied())));
+        (query, Conditions { required, optional })
     }
 
     fn output_of(&self, attribute: i16) -> Option<usize> {
@@ -255,15 +262,12 @@ impl ColdScan {
         query.builder().missing_value(request.descriptor, number)
     }
 
-    /// Adds ORDER BY and LIMIT to the query, and returns the parameters for its executor.
-    unsafe fn sort(&mut self, query: Tree<pg_sys::Query>, request: &Request, order: Order) -> pg_sys::ParamListInfo {
-        if order.first_batch == 0 {
-            return std::ptr::null_mut();
-        }
-        // SAFETY: the query has an output for each of `attributes`, and the list has room for the limit.
+    /// Adds ORDER BY to the query.
+    unsafe fn sort(&self, query: Tree<pg_sys::Query>, request: &Request, keys: &[SortKey]) {
+        // SAFETY: the query has an output for each of `attributes`.
         unsafe {
             // A column that the lake lacks has the same value in all rows.
-            (*query.as_ptr()).sortClause = node::list(order.keys.iter().filter_map(|key| {
+            (*query.as_ptr()).sortClause = node::list(keys.iter().filter_map(|key| {
                 let at = match key.expression() {
                     Some(expression) => self.add_output(query, request, expression),
                     None => self.output_of(key.attribute)?,
@@ -272,18 +276,6 @@ impl ColdScan {
                 (*output).ressortgroupref = at as pg_sys::Index;
                 Some(compat::sort_clause(at as pg_sys::Index, key.operator.into(), key.nulls_first))
             }));
-            // The planner replaces the other parameters with their values.
-            let before = request.parameters.as_ref().map_or(0, |list| list.numParams);
-            let (values, count) = (pg_sys::makeParamList(before + 1), node::make::<pg_sys::Param>());
-            ((*count).paramid, (*count).paramtype, (*count).paramtypmod) = (before + 1, pg_sys::INT8OID, -1);
-            ((*query.as_ptr()).limitCount, (*query.as_ptr()).limitOption) =
-                (count.cast(), pg_sys::LimitOption::LIMIT_OPTION_COUNT);
-            let all = (*values).params.as_mut_slice(before as usize + 1);
-            all.fill(pg_sys::ParamExternData::default());
-            let limit = &mut all[before as usize];
-            (limit.value, limit.ptype) = (order.first_batch.into(), pg_sys::INT8OID);
-            self.batches = Some(Batches { limit, fetched: 0, returned: RowSet::default() });
-            values
         }
     }
 
@@ -326,27 +318,33 @@ impl ColdScan {
         Some((rowid::from_item_pointer(unsafe { *tid.cast_mut_ptr() }), row))
     }
 
-    /// Like [`Self::fetch`], but continues with the next batch. A rescan reads the same state of the lake.
+    /// Like [`Self::fetch`], but continues with the next batch.
     fn fetch_new(&mut self) -> Option<(u64, Slot<'static>)> {
         loop {
             let found = self.fetch();
-            let Some(Batches { limit, fetched, returned }) = &mut self.batches else { return found };
-            // SAFETY: the parameter lives as long as the executor, which does not run while it is borrowed.
-            let limit = unsafe { &mut **limit };
-            let (size, is_last) = (limit.value.value() as i64, limit.isnull);
-            *fetched += 1;
+            let Some(Continuation { batches, .. }) = &mut self.continuation else { return found };
             match found {
-                Some((id, _)) if returned.contains(id) => {}
-                Some((id, _)) if !is_last => return found.inspect(|_| _ = returned.insert(id)),
-                None if !is_last && std::mem::take(fetched) > size => {
-                    limit.value = Order::LARGEST_BATCH.min(size * Order::GROWTH).into();
-                    (limit.isnull, self.has_started) = (size >= Order::LARGEST_BATCH, false);
-                    let plan = self.plan();
-                    self.in_scope(plan.estate().snapshot(), || plan.rescan());
-                }
-                _ => return found,
+                Some((id, _)) if batches.is_new(id) => return found,
+                Some(_) => {}
+                None => self.start_next_batch()?,
             }
         }
+    }
+
+    /// Replaces the executor with one that reads the same state of the lake. Returns `None` if there are no more rows.
+    fn start_next_batch(&mut self) -> Option<()> {
+        let expected_rows = self.foreign_scan().map_or(0.0, |scan| scan.plan_state().plan().plan_rows());
+        self.continuation.as_mut()?.batches.advance(expected_rows).then_some(())?;
+        let (Continuation { batches, parameters, nested }, estate) =
+            (self.continuation.as_ref()?, self.plan().estate());
+        let nested = Nested { group: Some(estate.as_ptr() as usize), ..nested.clone() };
+        // SAFETY: the query is a new copy, and the parameters lie in the scan's memory.
+        let start = || unsafe { start_executor(batches.query(), *parameters, nested, 0) };
+        let next = Unprivileged::enter(catalog::owner(self.table), |_| self.in_scope(estate.snapshot(), start));
+        // SAFETY: the former executor has no more rows, and is not used again.
+        unsafe { end_executor(std::mem::replace(&mut self.description, next)) };
+        self.has_started = false;
+        Some(())
     }
 
     /// Stores the next row in a slot, and returns its ID. That means nothing if the request needs only values.
@@ -390,13 +388,45 @@ impl ColdScan {
     }
 
     pub fn close(self) {
-        // SAFETY: `open` has started the executor, which is ended once. A SELECT leaves nothing for `ExecutorFinish`.
+        // SAFETY: the executor has started, and is ended once.
         unsafe {
-            (*(*self.description).estate).es_finished = true;
-            pg_sys::standard_ExecutorEnd(self.description);
-            pg_sys::FreeQueryDesc(self.description);
+            end_executor(self.description);
             pg_sys::MemoryContextDelete(self.memory.as_ptr());
         }
+    }
+}
+
+/// Plans a query on a foreign table, and starts its executor with the active snapshot.
+///
+/// # Safety
+/// The planner may change the query. The parameters are null or valid, and are marked as constant if the plan will run.
+unsafe fn start_executor(
+    query: *mut pg_sys::Query,
+    parameters: pg_sys::ParamListInfo,
+    nested: Nested,
+    flags: i32,
+) -> *mut pg_sys::QueryDesc {
+    // SAFETY: the plan has the values of the parameters. The boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        let (text, none) = (c"".as_ptr(), std::ptr::null_mut());
+        let plan = || pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, text, 0, parameters));
+        let (plan, receiver) = (config::with_all_relation_kinds(plan), pg_sys::None_Receiver);
+        let snapshot = pg_sys::GetActiveSnapshot();
+        let description = pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, none.cast(), none.cast(), 0);
+        (*plan).jitFlags = 0;
+        nested.apply(|| pg_sys::standard_ExecutorStart(description, flags));
+        description
+    }
+}
+
+/// # Safety
+/// The executor comes from [`start_executor`], and is not used again.
+unsafe fn end_executor(description: *mut pg_sys::QueryDesc) {
+    // SAFETY: a SELECT leaves nothing for `ExecutorFinish`.
+    unsafe {
+        (*(*description).estate).es_finished = true;
+        pg_sys::standard_ExecutorEnd(description);
+        pg_sys::FreeQueryDesc(description);
     }
 }
 

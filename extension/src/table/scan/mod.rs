@@ -7,3 +7,4 @@ pub(super) mod comparisons;
 pub mod custom_scan;
 pub(super) mod lookups;
 pub(super) mod sort_keys;
+mod sorted_batches;
