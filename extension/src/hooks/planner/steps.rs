@@ -17,6 +17,7 @@ use crate::{
     catalog_queries::{shown_catalogs, shown_sizes},
     ddl::replication,
     deparse::time_travel,
+    gucs::{self, indexes::ForcedPlan},
     pg::{
         self, planner,
         tree::{Params, Tree},
@@ -28,7 +29,10 @@ use crate::{
     rollup,
     table::{
         plan::{
-            paths::short_plan::{ScanMark, Tables, Trial},
+            paths::{
+                early_stop, filtered_top_n,
+                short_plan::{self, ScanMark, Tables, Trial},
+            },
             reads::{self, Tiers},
             stale_cutoff::{self, Original},
         },
@@ -58,6 +62,8 @@ pub struct Statement<'a> {
     /// The scans of real tables that were planned after this mark belong to the statement.
     first_scan: Option<ScanMark>,
     trial: Option<Trial<'a>>,
+    /// A copy of the statement as the trial has seen it, if [`Self::keep_sorted_scan`] may have to start again from there.
+    unexpanded: Option<Tree<'a, pg_sys::Query>>,
     /// A cost that keeps the plan cache from choosing a generic plan.
     penalty: f64,
     /// This is null until [`Self::make_plan`] has run.
@@ -85,6 +91,7 @@ impl<'a> Statement<'a> {
             tiers: Tiers::Replaced,
             first_scan: None,
             trial: None,
+            unexpanded: None,
             penalty: 0.0,
             planned: null_mut(),
         }
@@ -149,7 +156,7 @@ impl<'a> Statement<'a> {
     pub fn try_plan_without_pushdown(&mut self) {
         self.first_scan = self.may_have_real_table.then(ScanMark::now);
         let may_be_short = self.tiers == Tiers::MayBeShort;
-        if may_be_short || self.tiers == Tiers::LeftToPrune {
+        if may_be_short || self.tiers == Tiers::LeftForTrial {
             let is_cursor = self.is_cursor();
             let prepare = move |copy: Tree<pg_sys::Query>| {
                 if is_cursor {
@@ -159,6 +166,10 @@ impl<'a> Statement<'a> {
             // SAFETY: these are the planner's arguments, and no frame of the hook has a destructor.
             self.trial =
                 Some(unsafe { Trial::plan(self.query, self.text, self.options, self.params, may_be_short, prepare) });
+            let may_keep_scan = self.tables_of_trial().sorted.exists()
+                && gucs::indexes::forced_plan() == ForcedPlan::Off
+                && (!is_cursor || may_read_lazily());
+            self.unexpanded = may_keep_scan.then(|| short_plan::guarded_copy(self.query));
         }
     }
 
@@ -216,6 +227,22 @@ impl<'a> Statement<'a> {
             // SAFETY: the plan has just been made.
             cursor::allow_scrolling(unsafe { Tree::new(self.planned) });
         }
+    }
+
+    /// Plans a top-N query again if pushdown has left one of its conditions to PostgreSQL. Its table then keeps the sorted scan
+    /// of the trial, which stops when enough rows have passed.
+    pub fn keep_sorted_scan(&mut self) {
+        let (Some(query), Some(trial)) = (self.unexpanded, self.trial.as_mut()) else { return };
+        // SAFETY: `make_plan` has run.
+        if !filtered_top_n::is_filtered(unsafe { Tree::new(self.planned) }, trial.tables.sorted) {
+            return;
+        }
+        trial.tables.indexed = filtered_top_n::add_table(trial.tables.indexed, trial.tables.sorted);
+        self.query = query;
+        self.expand_remaining_tables();
+        self.optimize_tiers();
+        self.add_cursor_tids();
+        self.make_plan();
     }
 
     /// Whether the statement or its trial has planned the scan `Iceberg Table`.
@@ -277,6 +304,11 @@ impl<'a> Statement<'a> {
         time_travel::end(self.settings_level);
         self.planned
     }
+}
+
+#[pg_guard]
+extern "C-unwind" fn may_read_lazily() -> bool {
+    early_stop::may_read_lazily()
 }
 
 /// Whether these steps have to see the body of a function in FROM. It can get the size of a table from a view.

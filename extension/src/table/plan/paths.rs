@@ -10,6 +10,7 @@ mod bitmaps;
 pub mod blocks;
 mod costs;
 pub mod early_stop;
+pub mod filtered_top_n;
 pub mod partitions;
 mod prices;
 mod pushdown_cost;
@@ -400,6 +401,11 @@ unsafe extern "C-unwind" fn plan(
     let named = rel.top_parent().unwrap_or(rel);
     if !notes.needs(Need::Nothing) && lake.as_ref().is_some_and(|lake| lake.keeps_hot_rows && !lake.is_hidden) {
         short_plan::record_partition(root, rel, notes.needs(Need::Scan));
+    }
+    if let Some((cold, lake)) = cold.as_ref().zip(lake.as_ref())
+        && filtered_top_n::is_worthwhile(cold, path.rows(), notes.heap_part.0)
+    {
+        short_plan::record_sorted(root.entry(named.relid()).relid(), lake.foreign_table);
     }
     short_plan::record(PlannedScan {
         table: root.entry(named.relid()).relid().to_u32(),

@@ -17,6 +17,7 @@ use pgrx::{
 
 use super::{
     early_stop::{self, CURSOR_ROWS},
+    filtered_top_n::{self, Candidate},
     partitions,
 };
 use crate::{
@@ -49,6 +50,11 @@ pub fn record(scan: PlannedScan) {
 /// Notes that the next scan needs the cold rows of a table that is tiered by rows, which may be a partition.
 pub fn record_partition(root: Tree<pg_sys::PlannerInfo>, rel: Tree<pg_sys::RelOptInfo>, scans_lake: bool) {
     partitions::note(root, rel, ScanMark::now().0, scans_lake);
+}
+
+/// Notes that the next scan is sorted, and may be worth keeping even if the statement is not short.
+pub fn record_sorted(table: pg_sys::Oid, foreign_table: pg_sys::Oid) {
+    filtered_top_n::note(ScanMark::now().0, Candidate { table, foreign_table });
 }
 
 /// A position in the sequence of scans that this process has planned.
@@ -136,11 +142,13 @@ pub struct Tables<'a> {
     pub scanned: List<'a, pg_sys::Oid>,
     /// The partitions whose cold tiers pushdown should read.
     pub partitions: List<'a, pg_sys::Oid>,
+    /// This should keep its sorted scan if pushdown leaves one of its conditions to PostgreSQL.
+    pub sorted: Candidate,
 }
 
 impl<'a> Trial<'a> {
-    /// Plans a copy of a statement, which first goes through `prepare`. Unless it `may_be_short`, that serves only to prune its
-    /// partitions. An error leaves this function by a long jump.
+    /// Plans a copy of a statement, which first goes through `prepare`. Unless it `may_be_short`, that serves only to find
+    /// its [`Tables`]. An error leaves this function by a long jump.
     ///
     /// # Safety
     /// The arguments are valid for the planner, and the long jump skips no Rust destructor.
@@ -162,7 +170,7 @@ impl<'a> Trial<'a> {
 }
 
 #[pg_guard]
-extern "C-unwind" fn guarded_copy(query: Tree<pg_sys::Query>) -> Tree<pg_sys::Query> {
+pub extern "C-unwind" fn guarded_copy(query: Tree<pg_sys::Query>) -> Tree<pg_sys::Query> {
     query.copy()
 }
 
@@ -194,6 +202,7 @@ extern "C-unwind" fn conclude(
     // SAFETY: the list is new, and holds OIDs.
     let list = |tables: Vec<pg_sys::Oid>| unsafe { List::new(node::oid_list(tables)) };
     let [indexed, scanned] = [except, scanned].map(|tables| list(tables.into_iter().map(pg_sys::Oid::from).collect()));
-    let tables = Tables { indexed, scanned, partitions: list(partitions::since(mark.0, with_indexes)) };
+    let partitions = list(partitions::since(mark.0, with_indexes));
+    let tables = Tables { indexed, scanned, partitions, sorted: filtered_top_n::since(mark.0) };
     Trial { planned, is_short: false, pushdown_cost, tables }
 }

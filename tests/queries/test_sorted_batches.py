@@ -1,0 +1,61 @@
+"""A scan that cannot know how many rows PostgreSQL will keep asks the engine for few more than those."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import shop_tables
+from conftest import SCRATCH
+from shop_tables import COLD_ROWS, KINDS, ROWS, engine_rows, trial
+
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+
+FUNCTION = "CREATE FUNCTION divides(int, int) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $2 % $1 = 0; END'"
+LOCAL_CONDITIONS = ["divides(3, customer)", "shop < 15 AND customer NOT IN (SELECT id FROM by_rows.orders WHERE customer = 7)"]
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with shop_tables.server(SCRATCH / f"local-conditions-{os.getpid()}") as started:
+        with started.connect() as db:
+            db.execute(FUNCTION)
+        yield started
+
+
+def outcomes(bare, kind, *statements):
+    with trial(bare, kind) as db:
+        return [cursor.fetchall() if (cursor := db.execute(statement)).description else cursor.rowcount for statement in statements]
+
+
+def assert_like_heap(bare, kind, *statements):
+    assert outcomes(bare, kind, *statements) == outcomes(bare, "heap", *statements)
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
+def test_a_sorted_cursor_that_is_read_to_its_end_gets_few_rows_twice(bare, kind):
+    with trial(bare, kind) as db:
+        assert engine_rows(db, "DECLARE c CURSOR FOR SELECT * FROM orders ORDER BY amount DESC, id") < 1.1 * (ROWS if kind == "iceberg" else COLD_ROWS)
+    # Each batch ends among rows with equal keys.
+    declare = "DECLARE c CURSOR FOR SELECT shop, id FROM orders ORDER BY shop"
+    [(_, found), (_, expected)] = [outcomes(bare, it, declare, "FETCH ALL c") for it in (kind, "heap")]
+    assert sorted(found) == sorted(expected) and [shop for shop, _ in found] == [shop for shop, _ in expected]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_top_rows_stop_early_below_a_condition_that_stays_in_postgres(bare, kind):
+    pages = [f"SELECT * FROM orders WHERE {condition} ORDER BY amount DESC, id LIMIT 20" for condition in LOCAL_CONDITIONS]
+    with trial(bare, kind) as db:
+        for page in pages:
+            assert engine_rows(db, page) < 1000, page
+    # These use up several batches, and all of them.
+    rare = [f"SELECT * FROM orders WHERE divides({divisor}, id) ORDER BY amount DESC, id LIMIT 20" for divisor in (50, 5000)]
+    assert_like_heap(bare, kind, "DELETE FROM orders WHERE customer = 9", *pages, *rare)
+
+
+def test_top_rows_of_a_table_without_indexes_stop_early_too(bare):
+    with trial(bare, "iceberg") as db:
+        db.execute("DROP INDEX orders_ts_idx, orders_customer_idx")
+        assert engine_rows(db, "SELECT code FROM orders WHERE divides(3, customer) ORDER BY amount LIMIT 20") < 1000
+        # The engine can apply this condition, so it returns only the result.
+        assert engine_rows(db, "SELECT code FROM orders WHERE customer % 1000 = 3 ORDER BY amount LIMIT 20") == 20
