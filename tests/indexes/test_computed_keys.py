@@ -270,7 +270,9 @@ def test_the_status_includes_sort_keys_once_they_are_used(twins):
 def test_a_worker_computes_large_files_and_gives_way(bare, twins):
     sleep = "PERFORM pg_sleep(0.2) FROM pg_db_role_setting WHERE setconfig::text ~ 'slow' AND current_query() IS NULL"
     twins.db.execute(FUNCTION.format("f", f"IF n % 1000 = 0 THEN {sleep}; END IF; RETURN -n"))
-    twins.create("id int", "SELECT generate_series(1, 101000)", "CREATE UNIQUE INDEX ON @ (f(id))")
+    twins.create("id int", "SELECT generate_series(1, 101000)")
+    # Such a load would build an index that preceded it.
+    twins.change("CREATE UNIQUE INDEX ON @ (f(id))", "REINDEX TABLE @")
     lookup, admin, standby = "SELECT * FROM @ WHERE f(id) = -7", twins.connect(role="none"), base_backup(bare, "-R")
     admin.execute("ALTER DATABASE icu SET tests.slow = on")
     assert not twins.is_served(lookup)

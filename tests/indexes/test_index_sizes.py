@@ -38,8 +38,6 @@ BYTES_MAX = {"payments_pkey": 0.1, "payments_token_key": 5.5, "payments_ts_idx":
 def bare():
     with Bare(SCRATCH / f"index-sizes-{os.getpid()}", autovacuum="off", **SETTINGS) as made, made.connect() as db:
         db.execute(PAYMENTS)
-        # A first pass builds the indexes that the heap has used.
-        db.execute("SELECT FROM payments WHERE customer = 1; SELECT max(ts) FROM payments; SELECT pg_stat_force_next_flush()")
         db.execute("CALL coldfront.tier_table('payments', time_column => 'ts', hot_period => '30 days')")
         Archiver(made, made.dir).run("public.payments")
         wait_until("the builds", lambda: all(status(db, index).state == "ready" for index in BYTES_MAX), 300)

@@ -172,7 +172,9 @@ def test_a_damaged_filter_admits_no_duplicate(twins, column, damage):
 @pytest.mark.slow
 @pytest.mark.parametrize("column", ["int", "numeric"])
 def test_repeated_probes_get_a_large_index_built(twins, column):
-    twins.create(f"k {column} PRIMARY KEY", "SELECT 2 * i FROM generate_series(1, 101000) AS i")
+    twins.create(f"k {column}", "SELECT 2 * i FROM generate_series(1, 101000) AS i")
+    # Such a load would build an index that preceded it.
+    twins.change("ALTER TABLE @ ADD PRIMARY KEY (k)", "REINDEX TABLE @")
     with twins.counting() as work:
         assert twins.same(ALL.format(1000)) == 500
     # Each of the 500 duplicates would take a query. One seek can answer many of them, because they ascend.

@@ -1,14 +1,16 @@
-"""The indexes that statements were using are ready when a pass, a compaction, an erasure or a load ends, and no others."""
+"""The indexes that statements may need are ready when a pass, a compaction, an erasure or a load ends, and no others."""
 
 import os
+from contextlib import suppress
 
 import pytest
-from cold_indexes import status
+from cold_indexes import files, is_served, status, usage
 from compact import Compactor
 from conftest import SCRATCH
 from orders import Shop
 from probe import wait_for_engine
 from stack import wait_until
+from stepped_clock import set_back
 from table_kinds import CUTOFF, HOT_SINCE, KINDS, Table
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -57,6 +59,12 @@ def ready(db) -> set[str]:
     return {name[3:] for (name,) in db.execute("SELECT index_name FROM coldfront.index_status WHERE state = 'ready'")}
 
 
+def assert_prepared(db) -> None:
+    """A pass does not wait for a worker that is slow to start, so the keys of a user's function may follow."""
+    assert ready(db) >= {"device", "tags"}
+    wait_until("the worker's build", lambda: ready(db) == set(LOOKUPS))
+
+
 @pytest.mark.parametrize("kind", ["rows", "partitions-wal"])
 def test_a_pass_builds_what_was_used_for_the_heap(db, kind):
     """The scans are so recent that the session has not reported them yet."""
@@ -65,7 +73,7 @@ def test_a_pass_builds_what_was_used_for_the_heap(db, kind):
     tier(db, KINDS[kind].tiering)
     use(db)
     db.execute("CALL coldfront.archive_now('t')")
-    assert ready(db) == set(LOOKUPS)
+    assert_prepared(db)
     assert status(db, "by_unused").bytes == 0
 
 
@@ -79,6 +87,10 @@ def test_a_small_pass_after_a_restart_of_the_engine(shop, db):
     db.execute("SELECT pg_stat_reset()")
     used = status(db, "by_device").last_used
     engine = wait_for_engine(shop)
+    # After a restart, the time of a file stands for the last use, and the build may have ended a second later.
+    for path in files(shop.pg):
+        with suppress(FileNotFoundError):
+            os.utime(path, (used.timestamp(), used.timestamp()))
     engine.kill()
     wait_until("another engine", lambda: wait_for_engine(shop).pid != engine.pid)
     insert(db, 10)
@@ -96,10 +108,10 @@ def test_a_compaction_and_an_erasure(shop, db):
     use(db)
     db.execute("SELECT pg_stat_force_next_flush()")
     Compactor(shop, shop.dir).compact("s.t", "--min-input-files", "2")
-    assert ready(db) == set(LOOKUPS)
+    assert_prepared(db)
     db.execute("DELETE FROM t WHERE device = 8")
     db.execute("CALL coldfront.erase_deleted_rows('t')")
-    assert ready(db) == set(LOOKUPS)
+    assert_prepared(db)
     assert db.execute("SELECT count(*) FROM t WHERE device IN (7, 8)").fetchone() == (20,)
 
 
@@ -110,4 +122,41 @@ def test_a_load(db):
     use(db, "device", "own")
     db.execute("SELECT coldfront.drain('t')")
     assert status(db, "by_device").state in ("ready", "building")
-    wait_until("the builds", lambda: ready(db) == {"device", "own"})
+    wait_until("the builds", lambda: ready(db) == {"device", "own", "unused"})
+
+
+def test_a_first_pass_builds_the_indexes_without_a_history(db):
+    """The function fails in the background from the start, which must neither fail the pass nor keep it waiting."""
+    db.execute("""CREATE FUNCTION fatal(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+                      IF current_query() IS NULL THEN PERFORM pg_terminate_backend(pg_backend_pid()); END IF; RETURN $1; END $$""")
+    create(db, "rows", [])
+    insert(db, 100_001)
+    db.execute("CREATE INDEX by_n ON t (n); CREATE INDEX by_sum ON t ((n + 1)) WHERE n < 9; CREATE INDEX by_fatal ON t (fatal(n)) WHERE n < 9")
+    db.execute("SET coldfront.first_pass_min_size = 0")
+    tier(db, "rows")
+    db.execute("CALL coldfront.archive_now('t')")
+    assert status(db, "by_n").state == "ready" and is_served(usage(db, "SELECT * FROM t WHERE n = 7"))
+    wait_until("the worker", lambda: ready(db) == {"n", "sum"})
+    assert db.execute("SELECT count(*) FROM t").fetchone() == (100_001,)
+
+
+def test_only_thirty_days_of_statistics_without_a_scan_keep_an_index_unbuilt():
+    def compact(rows: int) -> set[str]:
+        insert(db, rows)
+        db.execute("SELECT coldfront.drain('t')")
+        Compactor(shop, shop.dir).compact("s.t", "--min-input-files", "2")
+        return ready(db)
+
+    shop = Shop(SCRATCH / f"watched-indexes-{os.getpid()}")
+    clock = set_back(shop, 40)
+    with shop, shop.connect() as db:
+        db.execute("CREATE SCHEMA s; SET search_path = s")
+        create(db, "wal", ["device", "unused"])
+        insert(db, 10)
+        db.execute("SELECT coldfront.drain('t')")
+        assert compact(10) == set()
+        clock.step(31)
+        assert compact(100_001) == set()
+        db.execute("SELECT pg_stat_reset_single_table_counters('by_device'::regclass)")
+        assert compact(10) == {"device"}
+        assert db.execute("SELECT sum(idx_scan), max(last_idx_scan) FROM pg_stat_user_indexes WHERE relid = 't'::regclass").fetchone() == (0, None)

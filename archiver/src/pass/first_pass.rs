@@ -111,6 +111,9 @@ async fn run(tier: &mut Tier<'_, '_>) -> Result<End> {
             // A snapshot that is older than the new heap cannot read the table, so the long ones may end first. Others
             // have grown old during a long wait, which is therefore repeated.
             "ready" if !has_waited => {
+                // Computed keys that nothing is known to need get only a limited time.
+                let indexes = tier.cold_indexes(false);
+                tier.work.complete_indexes(&indexes).await;
                 let what = "replacing the heap";
                 snapshots::spare_unseen_readers(tier.work, what).await?;
                 if !tier.wait_for_snapshots(what, holder::OF_FORMER_HEAP).await? {

@@ -198,10 +198,9 @@ impl Tier<'_, '_> {
         self.work.record_phase("export", phase_began);
         let (is_many,) = self.step("recording the progress", "SELECT coldfront._has_moved_many($1)", 0, None).await?;
         // The engine indexes the moved rows while the server vacuums the heap.
-        let indexes = self.cold_indexes(is_many);
         let is_indexing = (has_moved || is_many)
             && self.step::<(bool,)>("preparing the indexes", sql::HAS_ROOM_FOR_COLD_INDEXES, 0, None).await?.0
-            && indexes.start(&mut self.work.connection).await;
+            && (self.cold_indexes(is_many).start(&mut self.work.connection).await || is_many);
         if is_many {
             // This is routine work, for which the queries of a standby must not be canceled.
             let query = "SELECT coldfront._may_truncate($1) AND NOT coldfront._has_standbys()";
@@ -210,6 +209,8 @@ impl Tier<'_, '_> {
             unless_it_keeps_failing(self, async |tier| vacuum::run(tier, &options).await).await?;
         }
         if is_indexing {
+            // This also waits for the unique indexes, and adds those that a start with them has left out.
+            let indexes = self.cold_indexes(false);
             self.work.complete_indexes(&indexes).await;
         }
         Ok(true)

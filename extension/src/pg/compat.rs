@@ -522,6 +522,17 @@ pub fn holds_lock(tag: &pg_sys::LOCKTAG, mode: u32) -> bool {
     }
 }
 
+/// Records the current time as that of the last VACUUM of a relation without rows. PostgreSQL 18 added its duration.
+pub fn report_vacuum(relation: pg_sys::Oid) {
+    // SAFETY: the function only changes the cumulative statistics, and accepts any OID.
+    unsafe {
+        #[cfg(feature = "pg18")]
+        pg_sys::pgstat_report_vacuum(relation, false, 0, 0, pg_sys::GetCurrentTimestamp());
+        #[cfg(not(feature = "pg18"))]
+        pg_sys::pgstat_report_vacuum(relation, false, 0, 0);
+    }
+}
+
 /// Writes a transactional message for logical decoding. PostgreSQL 17 added the argument that flushes the WAL.
 pub fn log_message(prefix: &std::ffi::CStr, content: &[u8]) {
     unsafe extern "C-unwind" {

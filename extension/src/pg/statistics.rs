@@ -6,6 +6,7 @@
 use pgrx::pg_sys::{self, PgStat_TableCounts, PgStat_TableStatus};
 
 use super::{
+    compat,
     handles::{OpenRel, Rel},
     locks,
 };
@@ -66,6 +67,21 @@ pub fn was_scanned_since(relation: pg_sys::Oid, time: pg_sys::TimestampTz) -> bo
         pg_sys::find_tabstat_entry(relation).as_ref().is_some_and(|pending| pending.counts.numscans > 0)
             || pg_sys::pgstat_fetch_stat_tabentry(relation).as_ref().is_some_and(|it| it.lastscan >= time)
     }
+}
+
+/// Returns a time since which an index has existed and its scans have been counted. Otherwise it notes the current time for
+/// later calls. The caller keeps the index from being dropped.
+///
+/// PostgreSQL records neither fact. The time is kept with the index's own statistics, as that of its last VACUUM, which
+/// PostgreSQL neither sets nor shows for an index. Whatever loses the scans, such as a crash, a failover or a reset, loses it too.
+pub fn watch_index(index: pg_sys::Oid) -> Option<pg_sys::TimestampTz> {
+    // SAFETY: the function accepts any OID, and returns null or an entry that is valid in the current memory context.
+    let entry = unsafe { pg_sys::pgstat_fetch_stat_tabentry(index).as_ref() };
+    let since = entry.map(|it| it.last_vacuum_time).filter(|time| *time != 0);
+    if since.is_none() {
+        compat::report_vacuum(index);
+    }
+    since
 }
 
 /// TRUNCATE discards the transaction's counters, so what [`count`] has taken back would leave a negative total.

@@ -1,8 +1,9 @@
-//! Builds the indexes that statements are using when a pass, a compaction, an erasure or a load has given them new files.
+//! Builds the indexes that statements may need when a pass, a compaction, an erasure or a load has given them new files.
 //!
-//! Any other index stays unbuilt, because tiering is meant to save space. The engine knows the indexes through which cold
-//! rows were read, and PostgreSQL's statistics show those that were used for the heap. Nothing fails for the sake of this
-//! work, because the first lookup builds what is missing.
+//! The engine knows the indexes through which cold rows were read, and PostgreSQL's statistics show those that were used for
+//! the heap. Tiering is meant to save space, so any other index stays unbuilt if the statistics prove that nobody uses it, or
+//! if a lookup would index all cold rows itself. Nothing fails for the sake of this work, because the first lookup builds what
+//! is missing.
 
 use std::time::{Duration, Instant};
 
@@ -34,8 +35,10 @@ const POLL_MS: i64 = 10;
 /// Which indexes are built even if the engine has seen no use of them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
+    /// Those that were scanned, or may have been.
     Scanned,
-    /// Key checks are no scans, and need each unique index.
+    /// Key checks are no scans, and need each unique index. The caller may wait without a limit, so this leaves out the
+    /// computed keys of other large indexes without a recorded scan.
     ScannedOrUnique,
     /// A standby cannot tell which indexes its primary uses.
     All,
@@ -47,12 +50,13 @@ pub fn start(part: Oid, wanted: Wanted) -> bool {
     let Ok(Some(table)) = attempt(None, || IndexedTable::open(table)) else { return false };
     // Only the job of a standby may run before the engine has started.
     let waits_for_engine = wanted == Wanted::All;
-    start_each(&table, wanted, &|index, build| {
+    start_each(&table, wanted, &|index, build, is_optional| {
         if !waits_for_engine {
             session::ensure_connected_within(0)?;
         }
         // A function that hangs or ends its session must not stop work that would not otherwise have called it.
-        match wanted == Wanted::Scanned && index.computed.as_ref().is_some_and(|it| it.expressions.has_user_objects()) {
+        let has_user_objects = index.computed.as_ref().is_some_and(|it| it.expressions.has_user_objects());
+        match is_optional || (wanted == Wanted::Scanned && has_user_objects) {
             true => coverage::cover_by_worker(&table.lake, index, build, false),
             false => coverage::cover(&table.lake, index, build),
         }
@@ -81,7 +85,7 @@ pub fn before_commit() {
 /// No code of a user may run any more, so computed keys are left to a worker.
 fn after_load(table: Oid, began: Instant, limit: Duration) {
     let Ok(Some(table)) = attempt(None, || user_code::refusing(|| IndexedTable::open(table))) else { return };
-    while start_each(&table, Wanted::Scanned, &|index, build| {
+    while start_each(&table, Wanted::Scanned, &|index, build, _| {
         coverage::cover_by_worker(&table.lake, index, build, true)
     }) && began.elapsed() < limit
     {
@@ -90,7 +94,8 @@ fn after_load(table: Oid, began: Instant, limit: Duration) {
     }
 }
 
-type Cover<'a> = &'a dyn Fn(&ColdIndex, Build) -> Result<Coverage>;
+/// The last argument says that the keys are many, and that nothing is known to need them. Only a worker may compute those.
+type Cover<'a> = &'a dyn Fn(&ColdIndex, Build, bool) -> Result<Coverage>;
 
 /// Returns whether a build is running. The unique indexes come first, because writers need them.
 fn start_each(table: &IndexedTable, wanted: Wanted, cover: Cover) -> bool {
@@ -108,13 +113,27 @@ fn start_each(table: &IndexedTable, wanted: Wanted, cover: Cover) -> bool {
 
 /// The statistics do not tell which variants of an index its scans would need, so all are built unless the engine knows.
 fn start_one(table: &IndexedTable, first: &ColdIndex, wanted: Wanted, cover: Cover) -> Result<bool> {
-    let is_scanned = wanted == Wanted::All || was_scanned(root_of(first.oid));
-    let is_key = wanted == Wanted::ScannedOrUnique && first.definition.is_unique;
-    let found: Vec<_> = table.variants(first.oid).map(|it| cover(it, Build::Resume)).collect::<Result<_>>()?;
+    let (root, since) = (root_of(first.oid), xact::now() - USE_LASTS_US);
+    let is_scanned = wanted == Wanted::All || was_scanned(root, since);
+    let is_watched = wanted != Wanted::All && statistics::watch_index(root).is_some_and(|time| time <= since);
+    let is_key = |it: &ColdIndex| wanted == Wanted::ScannedOrUnique && it.definition.is_unique;
+    let may_wait = |it: &ColdIndex| !is_scanned && !is_key(it) && it.computed.is_some();
+    let is_large = table.variants(first.oid).any(may_wait) && cover(first, Build::No, false)?.rows > SMALL_ROWS;
+    let is_optional = |it: &ColdIndex| is_large && may_wait(it);
+    let cover = |it: &ColdIndex, build| cover(it, build, is_optional(it));
+    let variants = || table.variants(first.oid).filter(|it| wanted != Wanted::ScannedOrUnique || !is_optional(it));
+    let found: Vec<_> = variants().map(|it| cover(it, Build::Resume)).collect::<Result<_>>()?;
     let (is_new, mut is_building) = (found.iter().all(|it| it.last_used.is_none()), false);
-    for (variant, found) in table.variants(first.oid).zip(found) {
-        let is_used = (is_scanned && (is_new || found.last_used.is_some())) || (is_key && variant.variant == 0);
-        is_building |= if is_used { cover(variant, Build::Start)?.is_building } else { found.is_building };
+    for (variant, found) in variants().zip(found) {
+        let is_wanted = match is_scanned {
+            true => is_new || found.last_used.is_some(),
+            // Only the first build counts as a use, so an index that nobody turns out to use expires.
+            false => !is_watched && found.rows > SMALL_ROWS && found.last_used.is_none(),
+        };
+        is_building |= match is_wanted || is_key(variant) {
+            true => cover(variant, Build::Start)?.is_building,
+            false => found.is_building,
+        };
     }
     Ok(is_building)
 }
@@ -124,7 +143,7 @@ fn root_of(index: Oid) -> Oid {
     partition::parent(index).map_or(index, root_of)
 }
 
-fn was_scanned(index: Oid) -> bool {
-    statistics::was_scanned_since(index, xact::now() - USE_LASTS_US)
-        || partition::children(index).into_iter().any(was_scanned)
+fn was_scanned(index: Oid, since: pg_sys::TimestampTz) -> bool {
+    statistics::was_scanned_since(index, since)
+        || partition::children(index).into_iter().any(|child| was_scanned(child, since))
 }
