@@ -7,7 +7,7 @@
 //! The check first claims the slot, and leaves the tag only if its claim is still there. It thus either finds a new row on
 //! its page, or the writer finds the claim or the tag. Extents may share a slot, which only makes scans read more.
 //!
-//! Replay clears no slot, so a standby reads all pages. Drains do too.
+//! Replay clears no slot, so a standby reads all pages. Drains do too. A parallel scan skips one range, and finds no others.
 
 use std::{
     ops::Range,
@@ -23,7 +23,7 @@ use pgrx::{
 use super::{
     compat,
     handles::{Rel, Slot, Snapshot},
-    interrupts, io, predicate, process, tuples, xact,
+    interrupts, io, process, tuples, xact,
 };
 
 const EXTENT_BLOCKS: BlockNumber = 32;
@@ -88,6 +88,44 @@ fn tag_of(first_tag: u64, extent: u32) -> u64 {
     first_tag.wrapping_add(extent.into()) | IS_TAG
 }
 
+/// Like [`first_tag`], if a scan of so many blocks may skip any.
+fn first_tag_to_skip(table: Rel<'_>, blocks: BlockNumber) -> Option<u64> {
+    // A serializable transaction has to meet a row that is stored but not yet noted, to know of the conflict.
+    let may_skip = blocks >= EXTENT_BLOCKS
+        && table.class().relam != pg_sys::HEAP_TABLE_AM_OID
+        && !xact::is_serializable()
+        && !compat::prunes_rows_of_old_snapshots()
+        && !xact::is_on_standby();
+    may_skip.then(|| first_tag(table)).flatten()
+}
+
+/// Returns the ranges of blocks that are known to be dead, in order. No two of them touch.
+fn dead_ranges(table: Rel<'_>, first_tag: u64, blocks: BlockNumber) -> Vec<Range<BlockNumber>> {
+    let is_dead = |extent: &u32| slot_of(table.oid(), *extent).load(SeqCst) == tag_of(first_tag, *extent);
+    let mut ranges: Vec<Range<BlockNumber>> = Vec::new();
+    for first in (0..blocks / EXTENT_BLOCKS).filter(is_dead).map(|extent| extent * EXTENT_BLOCKS) {
+        match ranges.last_mut() {
+            Some(last) if last.end == first => last.end += EXTENT_BLOCKS,
+            _ => ranges.push(first..first + EXTENT_BLOCKS),
+        }
+    }
+    ranges
+}
+
+/// Makes a parallel scan skip the longest dead range. Heap hands out the blocks in a circle from a start block, so the scan
+/// starts at that range, and counts it as handed out.
+///
+/// # Safety
+/// Heap has just initialized or reinitialized the scan for this table, and no other process is using it.
+pub unsafe fn skip_in_parallel(table: Rel<'_>, scan: pg_sys::ParallelTableScanDesc) {
+    // SAFETY: this is the type of heap's parallel scans.
+    let scan = unsafe { &mut *scan.cast::<pg_sys::ParallelBlockTableScanDescData>() };
+    let Some(first_tag) = first_tag_to_skip(table, scan.phs_nblocks) else { return };
+    if let Some(longest) = dead_ranges(table, first_tag, scan.phs_nblocks).into_iter().max_by_key(Range::len) {
+        (scan.phs_startblock, scan.phs_nallocated.value) = (longest.start, (longest.end - longest.start).into());
+    }
+}
+
 /// Whether no snapshot sees a row of a page, or ever will.
 fn is_dead(table: Rel<'_>, block: BlockNumber, strategy: pg_sys::BufferAccessStrategy) -> bool {
     interrupts::serve();
@@ -137,21 +175,13 @@ impl LivePages {
             (Rel::new((*scan).rs_rd), Snapshot::new((*scan).rs_snapshot), heap.rs_startblock..heap.rs_nblocks)
         };
         let blocks = unseen.end;
-        // A serializable transaction has to meet a row that is stored but not yet noted, to know of the conflict.
-        let may_skip = blocks >= EXTENT_BLOCKS
-            && table.class().relam != pg_sys::HEAP_TABLE_AM_OID
-            && snapshot.is_mvcc()
-            && !predicate::is_tracked(snapshot)
-            && !compat::prunes_rows_of_old_snapshots()
-            && !xact::is_on_standby();
-        let first_tag = may_skip.then(|| first_tag(table)).flatten();
+        let first_tag = snapshot.is_mvcc().then(|| first_tag_to_skip(table, blocks)).flatten();
         let mut pages = Self { scan, first_tag, unseen, later_ranges: Default::default() };
         let Some(first_tag) = first_tag else { return pages };
-        let is_dead = |extent: &u32| slot_of(table.oid(), *extent).load(SeqCst) == tag_of(first_tag, *extent);
         let (mut ranges, mut start) = (Vec::new(), 0);
-        for first in (0..blocks / EXTENT_BLOCKS).filter(is_dead).map(|extent| extent * EXTENT_BLOCKS) {
-            ranges.extend((start < first).then_some(start..first));
-            start = first + EXTENT_BLOCKS;
+        for dead in dead_ranges(table, first_tag, blocks) {
+            ranges.extend((start < dead.start).then_some(start..dead.start));
+            start = dead.end;
         }
         if start > 0 {
             ranges.extend((start < blocks).then_some(start..blocks));

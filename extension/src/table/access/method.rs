@@ -27,6 +27,8 @@ pub fn routine() -> *const pg_sys::TableAmRoutine {
         scan_getnextslot: Some(sequential::next),
         scan_rescan: Some(sequential::rescan),
         scan_end: Some(sequential::end),
+        parallelscan_initialize: Some(sequential::share),
+        parallelscan_reinitialize: Some(sequential::share_again),
         scan_set_tidrange: None,
         scan_getnextslot_tidrange: None,
         scan_bitmap_next_tuple: Some(compat::next_in_bitmap::<fetches::BitmapRows>),

@@ -22,6 +22,7 @@ use crate::{
     error::{Error, OrRaise},
     fdw::Nested,
     pg::{
+        dead_pages,
         handles::{Rel, Slot, Snapshot},
         internals, interrupts, inval, portal,
         tree::Tree,
@@ -283,6 +284,33 @@ pub unsafe extern "C-unwind" fn rescan(
             state.switch_to(Phase::Start);
         }
         pg_sys::heap_rescan(scan, keys, sets_parameters, allows_strategy, allows_sync, allows_page_mode);
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn share(table: pg_sys::Relation, scan: pg_sys::ParallelTableScanDesc) -> pg_sys::Size {
+    // SAFETY: the arguments are those of the callback, which runs before the workers start.
+    unsafe {
+        let size = pg_sys::table_block_parallelscan_initialize(table, scan);
+        skip_dead_pages(Rel::new(table), scan);
+        size
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn share_again(table: pg_sys::Relation, scan: pg_sys::ParallelTableScanDesc) {
+    // SAFETY: the arguments are those of the callback, which runs after the workers have ended.
+    unsafe {
+        pg_sys::table_block_parallelscan_reinitialize(table, scan);
+        skip_dead_pages(Rel::new(table), scan);
+    }
+}
+
+/// Index builds also share their scans, and read all pages.
+unsafe fn skip_dead_pages(table: Rel<'_>, scan: pg_sys::ParallelTableScanDesc) {
+    if verification::is_permitted_in_parallel(table.oid()) {
+        // SAFETY: both callers have just had heap prepare the scan, and no worker is using it.
+        unsafe { dead_pages::skip_in_parallel(table, scan) };
     }
 }
 
