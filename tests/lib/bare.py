@@ -4,30 +4,16 @@ from __future__ import annotations
 
 import hashlib
 import os
-import secrets
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
 import fresh_cluster
 import psycopg
 from probe import Running, waits_for
-from stack import LOCAL, Postgres
+from stack import Postgres, discard
 
 INSTALL = "CREATE EXTENSION IF NOT EXISTS coldfront"
-
-
-def discard(directory: Path) -> None:
-    """Frees the name of a directory at once. Removing a cluster can wait for the disk for seconds, so that happens in the background."""
-    # The name has this process's ID, so that a later run removes what is left.
-    moved = LOCAL / "tests" / f"discarded_{secrets.token_hex(8)}-{os.getpid()}"
-    try:
-        directory.rename(moved)
-    except OSError:  # It is on another file system, for example.
-        shutil.rmtree(directory, ignore_errors=True)
-    else:
-        subprocess.run(["sh", "-c", 'rm -rf "$1" &', "sh", moved], cwd="/", stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
 class Bare:

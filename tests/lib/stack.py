@@ -38,6 +38,18 @@ SERVICE_USER = "coldfront"
 BUCKET = "lake"
 
 
+def discard(directory: Path) -> None:
+    """Frees the name of a directory at once. Removing a cluster can wait for the disk for seconds, so that happens in the background."""
+    # The name has this process's ID, so that a later run removes what is left.
+    moved = LOCAL / "tests" / f"discarded_{secrets.token_hex(8)}-{os.getpid()}"
+    try:
+        directory.rename(moved)
+    except OSError:  # It is on another file system, for example.
+        shutil.rmtree(directory, ignore_errors=True)
+    else:
+        subprocess.run(["sh", "-c", 'rm -rf "$1" &', "sh", moved], cwd="/", stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+
 def service_account() -> pwd.struct_passwd | None:
     """PostgreSQL refuses to run as root; then it runs as this user (created by `make deps`)."""
     if os.geteuid() != 0:
@@ -480,7 +492,7 @@ class Stack:
     def destroy(self) -> None:
         self.kill()
         shutil.rmtree(self.run_dir, ignore_errors=True)
-        shutil.rmtree(self.dir, ignore_errors=True)
+        discard(self.dir)
 
     def connect(self, **kwargs) -> psycopg.Connection:
         return self.pg.connect(**kwargs)
