@@ -97,7 +97,7 @@ fn plan(mut statement: Statement) -> *mut pg_sys::PlannedStmt {
     statement.optimize_tiers();
     statement.add_cursor_tids();
     statement.make_plan();
-    statement.keep_sorted_scan();
+    statement.keep_filtered_scan();
 
     // Tell the plan cache what the plan costs, and when it becomes invalid.
     statement.correct_estimates();

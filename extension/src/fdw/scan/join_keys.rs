@@ -19,7 +19,7 @@ use pgrx::{
 use super::stored_rows::StoredRows;
 use crate::{
     deparse::literal,
-    engine::rowid,
+    engine::{row_set, rowid},
     pg::{
         collation, functions,
         handles::Slot,
@@ -94,6 +94,16 @@ pub(super) fn among_rows(ids: impl Iterator<Item = u64>) -> Option<String> {
     // SAFETY: the positions are values of type bigint.
     let positions = unsafe { literal::as_rows(ColumnType::Int8, &positions) }?;
     Some(format!("filename IN ({}) AND file_row_number IN ({positions})", Vec::from_iter(files).join(", ")))
+}
+
+/// Returns a LIMIT that cuts off none of the rows that [`among_rows`] lets pass, if it is small. Below such a limit, the engine
+/// fetches large values only for the rows that remain.
+pub(super) fn limit_for_rows(ids: &[u64]) -> Option<String> {
+    const DEFERRING_LIMIT_MAX: usize = 4096;
+    let (files, positions): (BTreeSet<_>, BTreeSet<_>) = ids.iter().map(|id| row_set::split(*id)).unzip();
+    // The condition also lists the empty name.
+    let most = (files.len() + 1) * positions.len();
+    (1..=DEFERRING_LIMIT_MAX).contains(&most).then(|| format!(" LIMIT {most}"))
 }
 
 /// An equality of a join. The outer operand comes first.

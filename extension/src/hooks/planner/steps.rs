@@ -30,7 +30,7 @@ use crate::{
     table::{
         plan::{
             paths::{
-                early_stop, filtered_top_n,
+                early_stop, local_conditions,
                 short_plan::{self, ScanMark, Tables, Trial},
             },
             reads::{self, Tiers},
@@ -62,7 +62,7 @@ pub struct Statement<'a> {
     /// The scans of real tables that were planned after this mark belong to the statement.
     first_scan: Option<ScanMark>,
     trial: Option<Trial<'a>>,
-    /// A copy of the statement as the trial has seen it, if [`Self::keep_sorted_scan`] may have to start again from there.
+    /// A copy of the statement as the trial has seen it, if [`Self::keep_filtered_scan`] may have to start again from there.
     unexpanded: Option<Tree<'a, pg_sys::Query>>,
     /// A cost that keeps the plan cache from choosing a generic plan.
     penalty: f64,
@@ -166,7 +166,7 @@ impl<'a> Statement<'a> {
             // SAFETY: these are the planner's arguments, and no frame of the hook has a destructor.
             self.trial =
                 Some(unsafe { Trial::plan(self.query, self.text, self.options, self.params, may_be_short, prepare) });
-            let may_keep_scan = self.tables_of_trial().sorted.exists()
+            let may_keep_scan = self.tables_of_trial().candidate.exists()
                 && gucs::indexes::forced_plan() == ForcedPlan::Off
                 && (!is_cursor || may_read_lazily());
             self.unexpanded = may_keep_scan.then(|| short_plan::guarded_copy(self.query));
@@ -229,15 +229,15 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Plans a top-N query again if pushdown has left one of its conditions to PostgreSQL. Its table then keeps the sorted scan
-    /// of the trial, which stops when enough rows have passed.
-    pub fn keep_sorted_scan(&mut self) {
+    /// Plans the statement again if pushdown has left a condition to PostgreSQL, and the table's own scan would need far fewer
+    /// rows or values for it.
+    pub fn keep_filtered_scan(&mut self) {
         let (Some(query), Some(trial)) = (self.unexpanded, self.trial.as_mut()) else { return };
         // SAFETY: `make_plan` has run.
-        if !filtered_top_n::is_filtered(unsafe { Tree::new(self.planned) }, trial.tables.sorted) {
+        if !local_conditions::is_filtered(unsafe { Tree::new(self.planned) }, trial.tables.candidate) {
             return;
         }
-        trial.tables.indexed = filtered_top_n::add_table(trial.tables.indexed, trial.tables.sorted);
+        trial.tables.indexed = local_conditions::add_table(trial.tables.indexed, trial.tables.candidate);
         self.query = query;
         self.expand_remaining_tables();
         self.optimize_tiers();

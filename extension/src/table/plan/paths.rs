@@ -10,7 +10,7 @@ mod bitmaps;
 pub mod blocks;
 mod costs;
 pub mod early_stop;
-pub mod filtered_top_n;
+pub mod local_conditions;
 pub mod partitions;
 mod prices;
 mod pushdown_cost;
@@ -34,6 +34,7 @@ use crate::{
     deparse::table_rows,
     pg::{
         executor::Methods,
+        expressions::comes_from_nodes,
         handles::{OpenRel, Rel},
         node,
         tree::{List, Set, Tree, or_null},
@@ -402,10 +403,17 @@ unsafe extern "C-unwind" fn plan(
     if !notes.needs(Need::Nothing) && lake.as_ref().is_some_and(|lake| lake.keeps_hot_rows && !lake.is_hidden) {
         short_plan::record_partition(root, rel, notes.needs(Need::Scan));
     }
-    if let Some((cold, lake)) = cold.as_ref().zip(lake.as_ref())
-        && filtered_top_n::is_worthwhile(cold, path.rows(), notes.heap_part.0)
+    // PostgreSQL plans the subquery of IN for half of its rows, but usually hashes all of them, even for the first row above.
+    let fills_hash_table = is_alone
+        && root.tuple_fraction() == 0.5
+        && subqueries::is_in_expression(root)
+        && root.query().limit_count().is_none()
+        && !quals.iter().any(comes_from_nodes);
+    let may_stop_early = !fills_hash_table && root.levels().any(|level| level.tuple_fraction() > 0.0);
+    if let Some((cold, lake)) = cold.as_ref().zip(lake.as_deref())
+        && local_conditions::is_worthwhile((cold, lake), path.rows(), notes.heap_part.0, may_stop_early)
     {
-        short_plan::record_sorted(root.entry(named.relid()).relid(), lake.foreign_table);
+        short_plan::record_candidate(root.entry(named.relid()).relid(), lake.foreign_table);
     }
     short_plan::record(PlannedScan {
         table: root.entry(named.relid()).relid().to_u32(),
@@ -455,7 +463,7 @@ unsafe extern "C-unwind" fn plan(
             .then(|| custom_scan::CostlyCondition::choose(root, &conditions))
             .flatten(),
         is_only_top_n: is_top_n && is_whole_statement,
-        may_stop_early: root.levels().any(|level| level.tuple_fraction() > 0.0),
+        may_stop_early,
         order,
         index: lookup.as_ref().map(|lookup| lookup.index.to_u32()),
         operators: lookup.iter().flat_map(|lookup| &lookup.keys).map(|(operator, _)| operator.to_u32()).collect(),

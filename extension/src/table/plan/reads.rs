@@ -16,7 +16,7 @@ use pgrx::{
 };
 
 use super::{
-    paths::{early_stop, filtered_top_n, seeks, short_plan::Tables},
+    paths::{early_stop, local_conditions, seeks, short_plan::Tables},
     policies, tier_expansion, virtual_columns,
 };
 use crate::{
@@ -47,7 +47,7 @@ pub enum Tiers {
     Replaced,
     /// Some tables have not been replaced yet, but the statement cannot be short.
     Left,
-    /// Like [`Self::Left`], but the statement must first be planned to find the partitions that it reads, or its sorted scan.
+    /// Like [`Self::Left`], but the statement must first be planned to find the partitions that it reads, or a scan to keep.
     LeftForTrial,
     /// Some tables have not been replaced yet, and the statement should first be planned with them.
     MayBeShort,
@@ -80,7 +80,7 @@ pub extern "C-unwind" fn expand(
     let forced = gucs::indexes::forced_plan();
     let keeps_decoupled =
         keeps_tiers && !needs_open_stream && (gucs::indexes::serve_scans() || forced == ForcedPlan::Scan);
-    let (mut has_decoupled, mut has_index, mut may_filter_top_n) = (false, false, false);
+    let (mut has_decoupled, mut has_index, mut may_keep_scan) = (false, false, false);
     let (mut has_partitions, mut has_replaced) = (false, false);
     let mut union = |tiered: &Tiered| {
         has_kept |= keeps_tiers;
@@ -135,7 +135,8 @@ pub extern "C-unwind" fn expand(
                         has_index = has_index
                             || early_stop::pages_through(statement, options)
                             || seeks::may_fit(&lake, statement, query, index);
-                        may_filter_top_n |= filtered_top_n::may_apply(statement, query);
+                        may_keep_scan |=
+                            local_conditions::may_apply(statement, query, &lake, table.descriptor().count() as i16);
                         has_decoupled = true;
                         None
                     }
@@ -172,7 +173,7 @@ pub extern "C-unwind" fn expand(
     if !keeps_tiers {
         return if has_partitions && !has_replaced { Tiers::Left } else { Tiers::Replaced };
     }
-    let left = if has_partitions || may_filter_top_n { Tiers::LeftForTrial } else { Tiers::Left };
+    let left = if has_partitions || may_keep_scan { Tiers::LeftForTrial } else { Tiers::Left };
     match has_kept || has_decoupled || has_partitions {
         true if needs_open_stream || has_foreign_table || forced == ForcedPlan::Engine => left,
         true if has_decoupled && !has_index && forced != ForcedPlan::Scan => left,

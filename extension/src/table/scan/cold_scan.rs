@@ -374,6 +374,14 @@ impl ColdScan {
         Ok(Some(id))
     }
 
+    /// Returns the IDs of all rows, if PostgreSQL has to filter them and at most `most` pass. The request must need IDs.
+    pub fn few_filtered_rows(mut self, most: usize) -> Option<Vec<u64>> {
+        let is_filtered = self.foreign_scan().is_some_and(|scan| scan.plan_state().has_conditions());
+        let ids = is_filtered.then(|| Vec::from_iter(std::iter::from_fn(|| Some(self.fetch()?.0)).take(most + 1)));
+        self.close();
+        ids.filter(|ids| ids.len() <= most)
+    }
+
     /// Returns the rows of the files in which all rows satisfy the conditions. The request must need no attribute.
     pub fn whole_files(self) -> Result<RowSet> {
         let plan = self.plan();

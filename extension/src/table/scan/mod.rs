@@ -5,6 +5,7 @@ pub(super) mod cold_bounds;
 pub(super) mod cold_scan;
 pub(super) mod comparisons;
 pub mod custom_scan;
+pub(super) mod large_values;
 pub(super) mod lookups;
 pub(super) mod sort_keys;
 mod sorted_batches;

@@ -17,7 +17,7 @@ use pgrx::{
 
 use super::{
     early_stop::{self, CURSOR_ROWS},
-    filtered_top_n::{self, Candidate},
+    local_conditions::{self, Candidate},
     partitions,
 };
 use crate::{
@@ -52,9 +52,9 @@ pub fn record_partition(root: Tree<pg_sys::PlannerInfo>, rel: Tree<pg_sys::RelOp
     partitions::note(root, rel, ScanMark::now().0, scans_lake);
 }
 
-/// Notes that the next scan is sorted, and may be worth keeping even if the statement is not short.
-pub fn record_sorted(table: pg_sys::Oid, foreign_table: pg_sys::Oid) {
-    filtered_top_n::note(ScanMark::now().0, Candidate { table, foreign_table });
+/// Notes that the next scan may be worth keeping even if the statement is not short.
+pub fn record_candidate(table: pg_sys::Oid, foreign_table: pg_sys::Oid) {
+    local_conditions::note(ScanMark::now().0, Candidate { table, foreign_table });
 }
 
 /// A position in the sequence of scans that this process has planned.
@@ -142,8 +142,8 @@ pub struct Tables<'a> {
     pub scanned: List<'a, pg_sys::Oid>,
     /// The partitions whose cold tiers pushdown should read.
     pub partitions: List<'a, pg_sys::Oid>,
-    /// This should keep its sorted scan if pushdown leaves one of its conditions to PostgreSQL.
-    pub sorted: Candidate,
+    /// This should keep its scan if pushdown leaves one of its conditions to PostgreSQL.
+    pub candidate: Candidate,
 }
 
 impl<'a> Trial<'a> {
@@ -203,6 +203,6 @@ extern "C-unwind" fn conclude(
     let list = |tables: Vec<pg_sys::Oid>| unsafe { List::new(node::oid_list(tables)) };
     let [indexed, scanned] = [except, scanned].map(|tables| list(tables.into_iter().map(pg_sys::Oid::from).collect()));
     let partitions = list(partitions::since(mark.0, with_indexes));
-    let tables = Tables { indexed, scanned, partitions, sorted: filtered_top_n::since(mark.0) };
+    let tables = Tables { indexed, scanned, partitions, candidate: local_conditions::since(mark.0) };
     Trial { planned, is_short: false, pushdown_cost, tables }
 }

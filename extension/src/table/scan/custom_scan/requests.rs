@@ -17,14 +17,17 @@ use crate::{
         handles::Snapshot,
         memory::in_temporary_context,
         portal,
-        tree::{Tree, Walk},
+        tree::{self, Tree, Walk},
         xact,
     },
     scan::stream::Work,
     table::{
         indexes::reader::Reader,
         lake::Lake,
-        scan::cold_scan::{ColdScan, Order, Request},
+        scan::{
+            cold_scan::{ColdScan, Order, Request},
+            large_values,
+        },
     },
 };
 
@@ -85,7 +88,33 @@ pub struct Query<'a> {
 
 impl Query<'_> {
     /// Starts the query with the current values of the parameters.
-    pub fn open(self, (node, plan): (TableScan, &Plan), conditions: &[Tree<'static>]) -> ColdScan {
+    pub fn open(mut self, (node, plan): (TableScan, &Plan), conditions: &[Tree<'static>]) -> ColdScan {
+        match self.passing_rows((node, plan), conditions) {
+            Some(ids) if ids.is_empty() => {
+                return self.start((node, plan), &[node.plan_state().builder().boolean(false)]);
+            }
+            Some(ids) => self.nested.rows = ids,
+            None => {}
+        }
+        self.start((node, plan), conditions)
+    }
+
+    /// Finds the matching rows without their [large values](large_values), if that saves sending those for the others.
+    fn passing_rows(&self, (node, plan): (TableScan, &Plan), conditions: &[Tree<'static>]) -> Option<Vec<u64>> {
+        // A scan that is stopped early would not have tested all rows, and a second sample would have other rows.
+        let reads_all = self.needs_values
+            && self.order.first_batch == 0
+            && !plan.may_stop_early
+            && self.nested.rows.is_empty()
+            && self.nested.sample.is_none()
+            && self.nested.excluded.is_empty();
+        reads_all.then(|| large_values::untested_bytes(self.lake, &plan.attributes, conditions, node.relid()))??;
+        let nested = Nested { needs_only_values: false, ..self.nested.clone() };
+        let search = Query { nested, needs_values: false, ..*self };
+        search.start((node, plan), conditions).few_filtered_rows(large_values::ROWS_MAX)
+    }
+
+    fn start(self, (node, plan): (TableScan, &Plan), conditions: &[Tree<'static>]) -> ColdScan {
         let Self { lake, snapshot, nested, order, needs_values } = self;
         let open = |request: Request| {
             let needs = &|attribute| needs_values && (request.needs)(attribute);
@@ -110,11 +139,18 @@ pub fn needs_only_values((node, plan): (TableScan, &Plan)) -> bool {
         let number = found.downcast::<pg_sys::Var>().map_or(0, |var| i32::from(var.varattno()));
         number < 0 && number != pg_sys::TableOidAttributeNumber
     };
+    // WHERE CURRENT OF does not look there.
+    let is_in_subplan = || {
+        let is_own = |found: Tree<pg_sys::PlanState>| {
+            if found.as_ptr() == node.plan_state().as_ptr() { tree::Step::Found } else { tree::Step::Into }
+        };
+        node.estate().subplan_states().iter().flatten().any(|top| top.walk_plan(is_own))
+    };
     !(plan.is_fetched_again
         || locks_found_row(plan)
         || planned.targetlist().has_node(is_header_field)
         || planned.qual().has_node(is_header_field)
-        || portal::runs_cursor(node.estate().as_ptr()))
+        || (portal::runs_cursor(node.estate().as_ptr()) && !is_in_subplan()))
 }
 
 /// Opens the plan's index, if it can be used.

@@ -1,9 +1,11 @@
-//! Keeps the sorted scan of a top-N query if one of its conditions cannot be pushed down.
+//! Keeps the scan `Iceberg Table` if a condition cannot be pushed down, and that scan would receive much less than a foreign scan.
 //!
 //! A foreign scan cannot stop at the LIMIT of `WHERE my_function(x) ORDER BY total LIMIT 20`, and sends all its rows to
-//! PostgreSQL. The scan `Iceberg Table` takes them in the order of the query, and stops once enough have passed. Whether a
-//! condition stays in PostgreSQL is known only when the plan with pushdown has been made, so the trial names a [`Candidate`],
-//! and the statement is planned once more if that plan filters the candidate's rows.
+//! PostgreSQL. A sorted scan takes them in the order of the query, and stops once enough have passed. An unsorted one fetches
+//! [large values](large_values) only for the rows that pass.
+//!
+//! Whether a condition stays in PostgreSQL is known only when the plan with pushdown has been made. The trial therefore names a
+//! [`Candidate`], and the statement is planned once more if that plan filters the candidate's rows.
 
 use std::cell::Cell;
 
@@ -16,15 +18,24 @@ use super::{
     early_stop::{self, CURSOR_ROWS, TOP_N_ROWS_MAX},
     seeks::Scan,
 };
-use crate::pg::{
-    node,
-    tree::{List, Tree},
+use crate::{
+    fdw::QUERY_COST,
+    pg::{
+        node,
+        tree::{List, Tree},
+    },
+    table::{
+        lake::Lake,
+        scan::{comparisons, large_values},
+    },
 };
 
 /// A query that is expected to need more than this share of the matching rows gains too little.
 const SHARE_MAX: f64 = 0.1;
+/// The cost of sending a byte of a large value.
+const BYTE_COST: f64 = 0.0005;
 
-/// A table that a trial reads with a sorted scan. Both OIDs are invalid if there is none.
+/// A table whose scan in a trial may be worth keeping. Both OIDs are invalid if there is none.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Candidate {
@@ -53,30 +64,40 @@ thread_local! {
 }
 
 /// A cheap test of whether the only table of a query that has not been planned could be a candidate.
-pub fn may_apply(statement: Tree<Query>, query: Tree<Query>) -> bool {
-    let is_top_n = |it: &Tree<Query>| {
-        it.limit_count().is_some() && !it.sort_clause().is_empty() && !it.has_aggs() && it.group_clause().is_empty()
-    };
+pub fn may_apply(statement: Tree<Query>, query: Tree<Query>, lake: &Lake, attributes: i16) -> bool {
+    let levels = [statement, query];
+    let is_top_n = |it: &Tree<Query>| it.limit_count().is_some() && !it.sort_clause().is_empty();
     let computes = |it: &Tree<Query>| it.has_sub_links() || it.where_clause().is_some_and(Tree::leaks_columns);
     query.join_items().exactly().is_some_and(|[only]| only.is::<pg_sys::RangeTblRef>())
-        && [statement, query].iter().any(is_top_n)
-        && [statement, query].iter().any(computes)
+        && !query.has_aggs()
+        && query.group_clause().is_empty()
+        && levels.iter().any(computes)
+        && (levels.iter().any(is_top_n) || large_values::bytes(lake, 1..=attributes).is_some())
 }
 
 /// Whether a scan that has `rows` rows and this cost for its heap part would be better than sending all its cold rows.
-pub fn is_worthwhile(scan: &Scan, rows: f64, heap_cost: f64) -> bool {
+pub fn is_worthwhile((scan, lake): (&Scan, &Lake), rows: f64, heap_cost: f64, may_stop_early: bool) -> bool {
     let (prices, root) = (scan.prices, scan.prices.root);
-    let wanted = if root.limit_tuples() < 0.0 { CURSOR_ROWS } else { root.limit_tuples() };
     let sent_rows = || {
         let plain = Vec::from_iter(scan.conditions.iter().copied().filter(|it| !it.leaks_columns()));
         prices.cold_rows * prices.share(&plain)
     };
-    !scan.order.is_empty()
-        && root.all_baserels().len() == 1
-        && early_stop::is_expected(root)
-        && wanted <= TOP_N_ROWS_MAX.min(rows * SHARE_MAX)
-        // Parallel workers could save about half of the time for the heap part.
-        && sent_rows() * prices.received_row() > heap_cost / 2.0
+    let saving = || {
+        if !scan.order.is_empty() {
+            let wanted = if root.limit_tuples() < 0.0 { CURSOR_ROWS } else { root.limit_tuples() };
+            let stops_early = early_stop::is_expected(root) && wanted <= TOP_N_ROWS_MAX.min(rows * SHARE_MAX);
+            return stops_early.then(|| sent_rows() * prices.received_row());
+        }
+        (!may_stop_early && rows <= large_values::ROWS_MAX as f64).then_some(())?;
+        let outputs = comparisons::attributes(prices.rel.reltarget().exprs(), prices.relid());
+        // Zero stands for the whole row.
+        let needed =
+            Vec::from_iter((1..=prices.rel.max_attr()).filter(|it| outputs.contains(it) || outputs.contains(&0)));
+        let bytes = large_values::untested_bytes(lake, &needed, scan.conditions, prices.relid())?;
+        Some((sent_rows() - rows) * bytes * BYTE_COST - QUERY_COST)
+    };
+    // Parallel workers could save about half of the time for the heap part.
+    root.all_baserels().len() == 1 && saving().is_some_and(|saving| saving > heap_cost / 2.0)
 }
 
 pub(super) fn note(position: usize, candidate: Candidate) {

@@ -6,8 +6,10 @@ import os
 
 import pytest
 import shop_tables
+from archive import Archiver
 from conftest import SCRATCH
-from shop_tables import COLD_ROWS, KINDS, ROWS, engine_rows, trial
+from shop_tables import COLD_ROWS, KINDS, ROWS, SCHEMAS, engine_rows, executed, trial
+from table_kinds import Table, make_cold
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
@@ -59,3 +61,30 @@ def test_top_rows_of_a_table_without_indexes_stop_early_too(bare):
         assert engine_rows(db, "SELECT code FROM orders WHERE divides(3, customer) ORDER BY amount LIMIT 20") < 1000
         # The engine can apply this condition, so it returns only the result.
         assert engine_rows(db, "SELECT code FROM orders WHERE customer % 1000 = 3 ORDER BY amount LIMIT 20") == 20
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
+@pytest.mark.slow(keep=["iceberg"])
+def test_large_values_are_sent_only_for_the_rows_that_pass_in_postgres(bare, kind):
+    body = "(SELECT string_agg(md5(i || '.' || j), '') FROM generate_series(1, 60) AS j)"
+    with bare.connect() as db:
+        table = Table(kind, "letters", SCHEMAS[kind])
+        db.execute(f"{table.create('id int, ts date NOT NULL, body text')}; INSERT INTO {table} SELECT i, '2020-01-01', {body} FROM generate_series(1, 2500) AS i")
+        make_cold(db, Archiver(bare, bare.dir), [table])
+        db.execute(f"ANALYZE {table}")
+    with trial(bare, kind) as db:
+        db.execute("DELETE FROM letters WHERE id = 1000")
+        # No row passes, a few do, and too many to name.
+        for divisor in 5000, 500, 1:
+            query = f"SELECT id, body FROM letters WHERE divides({divisor}, id)"
+            expected = f"SELECT i, {body} FROM generate_series({divisor}, 2500, {divisor}) AS i WHERE i <> 1000"
+            assert sorted(db.execute(query)) == db.execute(expected).fetchall()
+            assert divisor == 1 or sum(node.get("Engine Bytes", 0) for node in executed(db, query)) < 1_000_000
+        assert db.execute("UPDATE letters SET body = left(body, 5) WHERE divides(500, id) RETURNING length(body)").fetchall() == [(5,)] * 4
+
+
+def test_the_subquery_of_a_cursor_sends_no_row_ids(bare):
+    declare = "DECLARE c CURSOR FOR SELECT id FROM orders WHERE customer = 7 AND id NOT IN (SELECT shop FROM iceberg.orders) ORDER BY id"
+    with trial(bare, "by_rows") as db:
+        assert sum(node.get("Engine Bytes", 0) for node in executed(db, declare)) < 10 * ROWS
+    assert_like_heap(bare, "by_rows", "DELETE FROM orders WHERE id = 4008", declare, "FETCH ALL c")
