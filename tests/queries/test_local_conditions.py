@@ -69,7 +69,8 @@ def test_large_values_are_sent_only_for_the_rows_that_pass_in_postgres(bare, kin
     body = "(SELECT string_agg(md5(i || '.' || j), '') FROM generate_series(1, 60) AS j)"
     with bare.connect() as db:
         table = Table(kind, "letters", SCHEMAS[kind])
-        db.execute(f"{table.create('id int, ts date NOT NULL, body text')}; INSERT INTO {table} SELECT i, '2020-01-01', {body} FROM generate_series(1, 2500) AS i")
+        db.execute(table.create("id int, ts date NOT NULL, body text"))
+        db.execute(f"INSERT INTO {table} SELECT i, '2020-01-01', {body} FROM generate_series(1, 2500) AS i")
         make_cold(db, Archiver(bare, bare.dir), [table])
         db.execute(f"ANALYZE {table}")
     with trial(bare, kind) as db:
