@@ -121,3 +121,20 @@ def test_the_trigger_of_another_partition_runs_before_the_next_row_is_read(db):
                       CREATE TRIGGER tally BEFORE INSERT ON high FOR EACH ROW EXECUTE FUNCTION tally(); SET LOCAL t.n = 0""")
         db.execute("INSERT INTO parts SELECT i, current_setting('t.n')::int FROM generate_series(1, 120) AS i ON CONFLICT DO NOTHING")
         assert db.execute("SELECT sum(n) FROM parts").fetchone() == (210,)
+
+
+def test_a_partition_that_gets_no_row_is_not_locked(shop, db):
+    db.execute("""CREATE TABLE halves (id int PRIMARY KEY) PARTITION BY RANGE (id);
+                  CREATE TABLE lower PARTITION OF halves FOR VALUES FROM (0) TO (100) USING iceberg;
+                  CREATE TABLE upper PARTITION OF halves FOR VALUES FROM (100) TO (999); INSERT INTO halves SELECT generate_series(1, 99)""")
+    db.execute("SELECT coldfront.drain('lower')")
+    upsert = "INSERT INTO halves SELECT i * 7 % 97 + 1 FROM generate_series(1, 50) AS i ON CONFLICT DO NOTHING"
+    with shop.connect() as other:
+        with db.transaction():
+            assert db.execute(upsert).rowcount == 0
+            locks = "SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation IN ('upper'::regclass, 'upper_pkey'::regclass)"
+            assert db.execute(locks).rowcount == 0
+        for change in "TRUNCATE upper", "REINDEX INDEX upper_pkey":
+            with other.transaction():
+                other.execute(change)
+                Running(shop.connect(), upsert).works()

@@ -5,7 +5,8 @@ use pgrx::pg_sys::{self, ModifyTableState};
 
 use crate::pg::{
     catalog,
-    handles::Rel,
+    handles::{OpenRel, Rel},
+    locks,
     memory::Memory,
     node::Step,
     tree::{Tree, Walk},
@@ -48,7 +49,7 @@ pub fn code(writer: Tree<ModifyTableState>, table: Rel<'_>) -> Code {
         worst = worst.max(of_expression(expression, memory));
     }
     for index in table.indexes() {
-        worst = worst.max(catalog::with_relation(index, pg_sys::AccessShareLock, |index| {
+        worst = worst.max(unless_busy(index, |index| {
             of_expression(index.index_expressions(), memory).max(of_expression(index.index_predicate(), memory))
         }));
     }
@@ -59,6 +60,24 @@ pub fn code(writer: Tree<ModifyTableState>, table: Rel<'_>) -> Code {
         Step::Into
     });
     worst
+}
+
+/// Like [`code`], for the rows that go into any partition of `target`.
+pub fn code_of_partitions(writer: Tree<ModifyTableState>, target: pg_sys::Oid) -> Code {
+    let members = catalog::with_descendants(target, pg_sys::NoLock).into_iter();
+    let partitions = members.filter(|member| catalog::relation_kind(*member) != b'p');
+    partitions.map(|partition| unless_busy(partition, |table| code(writer, table))).fold(Code::Reading, Code::max)
+}
+
+/// PostgreSQL locks a partition only when a row goes there, so this neither waits for a lock nor keeps one. A relation that
+/// another transaction is changing could have any code.
+fn unless_busy(relation: pg_sys::Oid, classify: impl FnOnce(Rel<'_>) -> Code) -> Code {
+    if !locks::try_relation_in(relation, pg_sys::AccessShareLock) {
+        return Code::Any;
+    }
+    let found = OpenRel::try_open(relation, pg_sys::NoLock).map_or(Code::Any, |opened| classify(opened.get()));
+    locks::release_relation(relation, pg_sys::AccessShareLock);
+    found
 }
 
 /// Returns the CHECK constraints, the generated columns and the conditions of the triggers.

@@ -147,14 +147,10 @@ impl Search {
 /// Nothing else in the statement may be able to notice it. Like COPY, this then draws the numbers of a sequence early.
 fn may_read_ahead(writer: Tree<ModifyTableState>, key: &Key) -> bool {
     let target = writer.first_target().relation().oid();
-    let of = |table| catalog::with_relation(table, pg_sys::NoLock, |table| between_rows::code(writer, table));
     // The rows in between may go to any partition.
     let code = match target == key.table.oid() {
         true => between_rows::code(writer, key.table),
-        false => {
-            let members = catalog::with_descendants(target, pg_sys::AccessShareLock).into_iter();
-            members.filter(|member| catalog::relation_kind(*member) != b'p').map(of).fold(Code::Reading, Code::max)
-        }
+        false => between_rows::code_of_partitions(writer, target),
     };
     let may_draw_numbers = code == Code::Inert && action(writer) == OnConflictAction::ONCONFLICT_NOTHING;
     code != Code::Any && outer_rows::source_has_no_side_effects(writer, may_draw_numbers)
