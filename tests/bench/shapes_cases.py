@@ -14,7 +14,7 @@ IN_EVERY_SAMPLE = {
     "totals": ("policy",),
     "quotients": ("alone",),
     "wide": ("alone",),
-    "pages": ("page",),
+    "pages": ("page", "altered_page"),
     "deletes": ("alone",),
 }
 

@@ -83,8 +83,8 @@ class Report:
         def named(start: str, end: str) -> list[tuple[float, Result]]:
             return self.ranked(self.to_heap, lambda result: result.name.startswith(start) and result.name.endswith(end))
 
-        wrapped = self.ranked(self.to_reference, lambda result: self.is_report(result) and result.case.wrapper.name != "page")
-        pages = self.ranked(self.to_reference, lambda result: result.case.wrapper.name == "page")
+        wrapped = self.ranked(self.to_reference, lambda result: self.is_report(result) and result.case.wrapper.reference != "limit")
+        pages = self.ranked(self.to_reference, lambda result: result.case.wrapper.reference == "limit")
         return [
             Figure("wrapped", "A wrapped report, to the same report alone", 1.3, wrapped),
             Figure("page", "A cursor's first page, to the same query with LIMIT", 2, pages),

@@ -7,7 +7,7 @@ search path, so a view or a foreign table there takes the place of the table wit
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shapes_statements import LIMIT, Source
 from shapes_tables import Suite
@@ -61,6 +61,10 @@ def cursor(source: Source) -> Script:
 
 def can_gain_limit(source: Source) -> bool:
     return source.is_query and source.is_ordered and not source.limit and "OFFSET" not in source.sql
+
+
+def has_page(source: Source) -> bool:
+    return can_gain_limit(source) or bool(source.is_query and source.limit)
 
 
 def limited(source: Source) -> Script:
@@ -150,13 +154,13 @@ def drop_policies(suite: Suite) -> list[str]:
     return [f"DROP POLICY hide ON {name}; ALTER TABLE {name} DISABLE ROW LEVEL SECURITY" for name in without_own_policy(suite)]
 
 
-def after_changes(alters: bool, updates: bool) -> Callable[[Source], Script]:
+def after_changes(alters: bool, updates: bool, inner: Callable[[Source], Script] = lambda source: Script(source.steps)) -> Callable[[Source], Script]:
     def script(source: Source) -> Script:
         before = [f"ALTER TABLE {name} ADD added integer" for name in source.large if alters]
         for name in source.large if updates else ():
             table = source.suite.large[name]
             before.append(f"UPDATE {name} SET {table.change} WHERE {table.age} IN (SELECT {table.age} FROM {name} ORDER BY 1 LIMIT {CHANGED_ROWS})")
-        return Script(source.steps, before=tuple(before), end="ROLLBACK")
+        return replace(inner(source), before=tuple(before), end="ROLLBACK")
 
     return script
 
@@ -178,7 +182,7 @@ ALL = [
     Wrapper("alone", "the statement itself", always, reference=None),
     Wrapper("primary_key", "grouped only by a primary key, as ORMs do", lambda s: s.by_key, lambda s: Script((s.by_key,))),
     Wrapper("limit", f"with LIMIT {PAGE_ROWS}, if it has an order and no limit", can_gain_limit, limited, reference=None),
-    Wrapper("page", "the first page of a cursor, which replaces the LIMIT", lambda s: can_gain_limit(s) or (s.is_query and s.limit), page, reference="limit"),
+    Wrapper("page", "the first page of a cursor, which replaces the LIMIT", has_page, page, reference="limit"),
     Wrapper("cursor", "all rows of a cursor", is_query, cursor),
     Wrapper("view", "as the query of a view", is_query, view),
     Wrapper("table_views", "on a view of each table", always, setup=table_views),
@@ -197,5 +201,7 @@ ALL = [
     Wrapper("altered", "in a transaction that has added a column", always, after_changes(alters=True, updates=False), as_owner=True),
     Wrapper("changed", f"in a transaction that has updated the {CHANGED_ROWS} oldest rows", always, after_changes(alters=False, updates=True)),
     Wrapper("migrated", "in a transaction that has done both", always, after_changes(alters=True, updates=True), as_owner=True),
+    Wrapper("altered_page", "the first page of a cursor, in a transaction that has added a column", has_page,
+            after_changes(alters=True, updates=False, inner=page), as_owner=True, reference="limit"),
 ]  # fmt: skip
 WRAPPERS = {wrapper.name: wrapper for wrapper in ALL}

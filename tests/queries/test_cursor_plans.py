@@ -71,6 +71,27 @@ def test_a_cursor_between_two_large_writes_sees_only_the_first(bare, kind):
     assert_like_heap(bare, kind, function, "SELECT opened('first')", "FETCH 5 first", write, *cursors, write, *fetches)
 
 
+LARGE_WRITE = "UPDATE orders SET amount = amount + 1 WHERE id % 3 = 0"
+MIGRATIONS = {
+    "other_table": ["CREATE TABLE z (i int) USING iceberg", "ALTER TABLE z ADD y int"],
+    "column": ["ALTER TABLE orders ADD x int DEFAULT 7"],
+    # The second large write removes the rows that the cursor sees as tombstones.
+    "rows": ["ALTER TABLE orders ADD x int", LARGE_WRITE, "DELETE FROM orders WHERE id IN (2, 30001)"],
+}
+
+
+@pytest.mark.slow(keep=["column-by_rows", "rows-iceberg"])
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("migration", MIGRATIONS)
+def test_a_cursor_of_a_migration_uses_indexes_and_misses_later_writes(bare, kind, migration):
+    before, declare = MIGRATIONS[migration], "DECLARE {} CURSOR FOR SELECT id, amount FROM orders ORDER BY id"
+    with trial(bare, kind) as db:
+        db.execute("; ".join(before))
+        assert uses_cold_index(explain(db, declare.format("c")))
+    cursors = [declare.format("early"), declare.format("late"), "FETCH 5 early"]
+    assert_like_heap(bare, kind, *before, *cursors, LARGE_WRITE, "DELETE FROM orders WHERE id = 8", "FETCH ALL early", "FETCH 50 late")
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_page_with_a_window_function_stops_early(bare, kind):
     page = "SELECT id, lag(amount) OVER (ORDER BY id) FROM orders ORDER BY id LIMIT 50"

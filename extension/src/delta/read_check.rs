@@ -71,6 +71,8 @@ pub struct ReadCheck {
     may_have_changes: bool,
     /// Set if the scan reads the transaction's own writes to the lake, which have no snapshot id yet.
     own_state: Option<OwnState>,
+    /// The scan reads only the first of those writes.
+    is_earlier: bool,
 }
 
 impl ReadCheck {
@@ -87,13 +89,28 @@ impl ReadCheck {
         let writes = writes && Table::of(foreign_table).is_none_or(|table| table.is_on_path_wal);
         let own_state =
             session::with(|s| s.txn.own_state(table)).filter(|_| version == Version::Head && scope == Scope::Write);
-        Self { table: table.clone(), foreign_table, delta, version, writes, may_have_changes, own_state }
+        Self {
+            table: table.clone(),
+            foreign_table,
+            delta,
+            version,
+            writes,
+            may_have_changes,
+            own_state,
+            is_earlier: false,
+        }
+    }
+
+    /// Checks the state between two writes of the transaction. The later one may have drained the changes that the scan sees.
+    pub fn of_earlier_state(self) -> Self {
+        Self { is_earlier: true, ..self }
     }
 
     /// The table, if the engine has to record which of its snapshots the query reads.
     pub fn tracked(&self) -> Option<TableRef> {
         let is_needed = self.writes || self.may_have_changes;
-        (is_needed && self.version == Version::Head && self.own_state.is_none()).then(|| self.table.clone())
+        (is_needed && self.version == Version::Head && (self.own_state.is_none() || self.is_earlier))
+            .then(|| self.table.clone())
     }
 
     /// Runs the check with the scan's MVCC snapshot.
@@ -108,7 +125,7 @@ impl ReadCheck {
         Table::of(self.foreign_table).iter().try_for_each(Table::require_real_table)?;
         if self.may_have_changes
             && !self.has_passed(read, snapshot)
-            && !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?
+            && (self.is_earlier || !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?)
         {
             self.refuse_conflicts(read, snapshot)?;
             self.note_passed(read, snapshot)?;
@@ -144,6 +161,7 @@ impl ReadCheck {
     fn note_passed(&self, read: Version, snapshot: Snapshot<'_>) -> Result<()> {
         // On a busy server, each snapshot sees other transactions than the last one.
         let is_final = self.own_state.is_some()
+            && !self.is_earlier
             && !process::is_in_parallel_mode()
             && self.excludes_writers()
             && xact::with_newest_snapshot(|newest| self.count_conflicts(read, newest))? == 0;

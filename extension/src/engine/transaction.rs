@@ -280,6 +280,15 @@ impl Transaction {
         Some(self.changes_of(table)).filter(|changes| *changes > 0).map(|changes| OwnState(self.generation, changes))
     }
 
+    /// Whether a snapshot with this command ID sees all changes of a table among the first `writes`, of which there is one at
+    /// least. The write lock has then kept other transactions from changing that state.
+    pub fn sees_state_after(&self, table: &TableRef, writes: u32, command: u32) -> bool {
+        self.dirty.iter().find(|dirty| dirty.table == *table).is_some_and(|dirty| {
+            let count = dirty.counts.partition_point(|count| *count <= writes);
+            count > 0 && dirty.visible_from[..count].iter().all(|from| *from <= command)
+        })
+    }
+
     /// Returns how many changes to a table are visible to a snapshot with this command ID.
     pub fn changes_before(&self, table: &TableRef, command: u32) -> u32 {
         let changes = self.dirty.iter().filter(|dirty| dirty.table == *table).flat_map(|dirty| &dirty.visible_from);
@@ -295,6 +304,8 @@ pub struct Dirty {
     pub write: Write,
     /// For each change, the lowest command ID of a snapshot that sees it.
     pub visible_from: Vec<u32>,
+    /// For each change, the [`Transaction::write_count`] after it.
+    pub counts: Vec<u32>,
 }
 
 /// What a transaction changed in a cold table.

@@ -161,9 +161,11 @@ impl Session {
             Some(dirty) => {
                 dirty.write = write.max(dirty.write);
                 dirty.visible_from.push(visible_from);
+                dirty.counts.push(self.txn.writes);
             }
             None => {
-                self.txn.dirty.push(Dirty { table: table.clone(), write, visible_from: vec![visible_from] });
+                let (visible_from, counts) = (vec![visible_from], vec![self.txn.writes]);
+                self.txn.dirty.push(Dirty { table: table.clone(), write, visible_from, counts });
             }
         }
     }

@@ -116,8 +116,21 @@ impl ForeignScan {
         self.changes_before > 0
     }
 
+    /// A real table starts its scan only when it needs cold rows, which a cursor can do after further writes. The engine then
+    /// has to show the state that the table had when the statement began.
+    fn note_visible_writes(&mut self) {
+        let only_reads = self.node.is_nested && !self.is_for_write && !self.reads_for_write();
+        let Some(writes) = self.node.views[0].lake_writes.filter(|_| only_reads && self.was_dirty()) else { return };
+        let (table, command) = (&self.plan.table, self.node.snapshot().command());
+        let is_overtaken = session::with(|s| {
+            s.txn.changes_of(table) != self.changes_before && s.txn.sees_state_after(table, writes, command)
+        });
+        self.node.tables[0].visible_writes = is_overtaken.then_some(writes);
+    }
+
     fn access(&self) -> Access {
         match self.reads_for_write() || self.was_dirty() {
+            true if self.node.tables[0].visible_writes.is_some() => Access::Isolated,
             true => Access::Uncommitted { changes: self.changes_before },
             false => Access::Committed,
         }
@@ -128,6 +141,7 @@ impl ForeignScan {
     }
 
     fn open(&mut self) -> Result<()> {
+        self.note_visible_writes();
         if !self.reads_for_write() || self.prepare_write()? {
             if self.whole_files.is_enabled {
                 self.find_whole_files()?;
@@ -326,7 +340,7 @@ impl ForeignScan {
                 sql.is_empty() && matches!(self.plan.sql.pieces().last(), Some(Piece::Table(_) | Piece::Past { .. }));
             sql += &format!(" {} {condition}", if is_first { "WHERE" } else { "AND" });
         }
-        sql
+        sql + &join_keys::limit_for_rows(&self.rows).unwrap_or_default()
     }
 
     /// Opens the stream for all processes, and returns its key.

@@ -109,7 +109,9 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
     let scope = if access.uses_write_scope() { Scope::Write } else { Scope::Read(shared::scope(node.executor())) };
     let check = |(table, choice): (&ScanTable, &Choice)| {
         let scope = if table.visible_writes.is_some() { Scope::Write } else { scope };
-        Some(ReadCheck::new(&table.name, table.foreign_table, table.delta?, choice.version, scope, writes))
+        let check = ReadCheck::new(&table.name, table.foreign_table, table.delta?, choice.version, scope, writes);
+        let is_overtaken = table.visible_writes.is_some_and(|seen| seen != session::with(|s| s.txn.write_count()));
+        Some(if is_overtaken { check.of_earlier_state() } else { check })
     };
     let checks: Vec<ReadCheck> = node.tables.iter().zip(choices).filter_map(check).collect();
     let uncommitted =

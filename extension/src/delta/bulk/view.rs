@@ -13,7 +13,7 @@ use super::{
     write_list::{self, WRITES},
 };
 use crate::{
-    engine::{row_set::RowSet, rowid},
+    engine::{row_set::RowSet, rowid, session},
     error::Result,
     pg::{
         config,
@@ -29,6 +29,8 @@ pub struct View {
     writes: Vec<Rc<BulkWrite>>,
     /// The writes refer to this for as long as the view exists.
     _reader: Option<Rc<Reader>>,
+    /// How often the transaction had written to the lake, unless the snapshot misses a write by raw SQL.
+    pub lake_writes: Option<u32>,
 }
 
 impl View {
@@ -50,8 +52,10 @@ impl View {
             };
             writes.extend(is_staged.then_some(write));
         }
+        let lake_writes =
+            session::try_with(|s| (!s.txn.has_raw_writes_after(command)).then(|| s.txn.write_count())).flatten();
         if writes.is_empty() {
-            return Ok(Self::default());
+            return Ok(Self { lake_writes, ..Self::default() });
         }
         let reader = Rc::new(Reader { snapshot: snapshot.as_ptr(), subxact: xact::current_subxact() });
         for write in &writes {
@@ -59,7 +63,7 @@ impl View {
             readers.retain(|other| other.strong_count() > 0);
             readers.push(Rc::downgrade(&reader));
         }
-        Ok(Self { writes, _reader: Some(reader) })
+        Ok(Self { writes, _reader: Some(reader), lake_writes })
     }
 
     /// Returns the inputs whose files the scan reads in addition to those of the table.

@@ -12,11 +12,11 @@ pub const TOP_N_ROWS_MAX: f64 = 10_000.0;
 /// A cursor is planned for a first page of this size. PostgreSQL assumes a tenth of its rows, which grows with the table.
 pub const CURSOR_ROWS: f64 = 100.0;
 
-/// Whether a cursor may put off asking the engine until it needs cold rows. The engine can show a table as it was before the
-/// transaction's writes to the lake and after the last one, but not in between. A cursor that follows such a write therefore
-/// needs a foreign scan, which opens its stream at once.
+/// Whether a cursor may put off asking the engine until it needs cold rows. After raw SQL, every table is read in the engine's
+/// write transaction, but without the write lock that keeps it from changing meanwhile. A cursor therefore needs a foreign
+/// scan, which opens its stream at once.
 pub fn may_read_lazily() -> bool {
-    session::with(|s| s.txn.write_count()) == 0
+    !session::with(|s| s.txn.has_raw_writes())
 }
 
 /// Whether a query sorts rows that it neither groups nor limits, and is declared as a cursor that should start quickly.
