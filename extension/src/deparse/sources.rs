@@ -23,6 +23,8 @@ use crate::{
     tier::{self, Tiered},
 };
 
+const RECHECKED_TIERS: &str = "ungrouped rows of a tiered table, in a statement that changes or locks rows";
+
 impl<'a> Statement<'a> {
     /// Deparses one FROM item.
     pub fn join_item(&mut self, item: Tree<'a>, at: usize) -> Shippable<Template> {
@@ -59,7 +61,7 @@ impl<'a> Statement<'a> {
             // An Iceberg table has become a subquery by now, so a bare foreign table is the cold tier of a tiered table.
             pg_sys::RTEKind::RTE_RELATION if entry.relkind() == b'f' => {
                 if !self.options.may_read_tiers {
-                    return not_shippable("a tiered relation");
+                    return not_shippable(RECHECKED_TIERS);
                 }
                 self.reads_tier = true;
                 let columns = entry.column_names().len() as i16;
@@ -108,7 +110,7 @@ impl<'a> Statement<'a> {
         let tiered = Tiered::of_entry(entry);
         if let Some(tiered) = &tiered {
             if !self.options.may_read_tiers {
-                return not_shippable("a tiered relation");
+                return not_shippable(RECHECKED_TIERS);
             }
             if !tier::is_split(subquery) {
                 return self.tiers(entry, index, tiered.clone(), alias, at);

@@ -95,7 +95,7 @@ pub struct Level<'a> {
 pub struct Options<'a> {
     /// The parameters that are known while the statement is planned.
     pub params: Params<'a>,
-    /// It may read heap tables and the cold tiers of tiered tables, because it neither changes nor locks rows.
+    /// It may read heap tables and the cold tiers of tiered tables, because PostgreSQL rechecks none of their rows.
     pub may_read_tiers: bool,
     pub may_send_heaps: bool,
     pub allows_fallible: bool,

@@ -8,7 +8,7 @@ use std::ptr::null_mut;
 use pgrx::pg_sys::{self, Query, Var};
 
 use crate::pg::{
-    node, syscache,
+    catalog, node, syscache,
     tree::{Kind, Step, Tree, Walk},
 };
 
@@ -26,6 +26,13 @@ fn add(query: Tree<Query>) {
     let (keys, mut constraints) = (keys(query), null_mut());
     let listed = query.builder().list(keys.iter().copied()).as_ptr();
     let mut is_complete = true;
+    for target in query.target_list().iter() {
+        let is_key = query.group_clause().iter().any(|key| key.target_in(query.target_list()) == target);
+        if !is_key && target.expr().has_node(|found| found.downcast::<Var>().is_some_and(|var| var.varattno() == 0)) {
+            // SAFETY: the new expression has the type and the value of the old one.
+            unsafe { (*target.as_ptr()).expr = without_whole_rows(query, target.expr()).as_ptr().cast() };
+        }
+    }
     for column in unaggregated_columns(query) {
         let (index, entry) = (column.varno(), query.entry(column.varno()));
         // PostgreSQL accepts the key of an inheritance parent, although its children may repeat it with other values.
@@ -49,6 +56,32 @@ fn add(query: Tree<Query>) {
             (*query.as_ptr()).constraintDeps = null_mut();
         }
     }
+}
+
+/// Replaces the whole row of a heap table, as in `to_jsonb(s)`, with `ROW(s.id, s.name)`, so that its columns can become keys.
+fn without_whole_rows<'a>(query: Tree<'a, Query>, expression: Tree<'a>) -> Tree<'a> {
+    match expression.kind() {
+        Kind::Aggref(_) | Kind::GroupingFunc(_) | Kind::SubLink(_) => expression,
+        Kind::Var(var) => row_of_columns(query, var).unwrap_or(expression),
+        // SAFETY: each child keeps its type.
+        _ => unsafe { expression.map_children(|child| without_whole_rows(query, child)) },
+    }
+}
+
+/// A row of NULLs would differ from the NULL of an outer join, and a null test would count a dropped column.
+fn row_of_columns<'a>(query: Tree<'a, Query>, var: Tree<'a, Var>) -> Option<Tree<'a>> {
+    (var.varattno() == 0 && var.varlevelsup() == 0 && var.varnullingrels().is_empty()).then_some(())?;
+    let (entry, build) = (query.entry(var.varno()), query.builder());
+    (entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && var.vartype() != pg_sys::RECORDOID).then_some(())?;
+    let numbers = catalog::with_relation(entry.relid(), pg_sys::NoLock, |table| {
+        let number = |column: &pg_sys::FormData_pg_attribute| (!column.attisdropped).then_some(column.attnum);
+        table.descriptor().attributes().map(number).collect::<Option<Vec<_>>>()
+    })?;
+    let row = build.row(numbers.into_iter().map(|number| build.column(var.varno(), entry.relid(), number).node()));
+    // SAFETY: the row is new, and has the fields of the table's type, which supplies their names.
+    let fields = unsafe { &mut *row.as_ptr().cast::<pg_sys::RowExpr>() };
+    (fields.row_typeid, fields.colnames) = (var.vartype(), null_mut());
+    Some(row)
 }
 
 /// Returns the expressions of GROUP BY. Since PostgreSQL 18, the select list only refers to them.

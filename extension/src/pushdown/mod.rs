@@ -273,6 +273,12 @@ fn may_recheck(query: Tree<pg_sys::Query>) -> bool {
         || !query.row_marks().is_empty()
 }
 
+/// Whether a query combines rows. EvalPlanQual then gets a copy of its result row even on heap tables, or runs all of it again
+/// if it is in an expression. It never rechecks the rows of its tables.
+fn combines_rows(query: Tree<pg_sys::Query>) -> bool {
+    aggregation::is_aggregation(query) || query.has_window_funcs()
+}
+
 /// Whether a query reads cold rows other than through tiers that have their share of the work already.
 fn reads_cold_outside_split(query: Tree<pg_sys::Query>) -> bool {
     let mut split = Vec::new();
@@ -314,7 +320,7 @@ fn push_down<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Pos
     let is_read_fully = statement::is_computed_fully(query) || (place == Position::Top && !pass.is_cursor);
     let options = Options {
         params: pass.params,
-        may_read_tiers: !is_fence,
+        may_read_tiers: !is_fence || combines_rows(query),
         may_send_heaps: pass.may_send_heaps,
         allows_fallible: pass.allows_fallible && is_read_fully,
         is_streamed: pass.may_stop_early && !is_read_fully && query.sort_clause().is_empty() && !is_correlated(query),
@@ -393,7 +399,7 @@ fn push_cold_filter<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>) -> 
 fn visit<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Position, is_fence: bool) {
     let is_fence = is_fence || may_recheck(query);
     let is_candidate = place != Position::Tiers && query.command_type() == pg_sys::CmdType::CMD_SELECT;
-    if pass.has_whole_aggregations && (is_fence || !pass.may_send_heaps || !gains_from_hot_rows(query)) {
+    if pass.has_whole_aggregations && (!pass.may_send_heaps || !gains_from_hot_rows(query)) {
         aggregation::split_all(query);
     }
     if is_candidate && reads_cold_outside_split(query) && push_down(query, pass, place, is_fence).is_some() {
