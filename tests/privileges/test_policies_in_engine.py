@@ -17,6 +17,10 @@ TENANT = "shop <= current_setting('app.shops')::int"
 POLICIES = {
     "setting": [f"USING ({TENANT})"],
     "role": ["USING (CASE WHEN shop < 9 THEN 'tenant' ELSE code END = current_user)"],
+    "other_role": ["USING (CASE WHEN shop < 9 THEN code ELSE 'tenant' END <> current_user)"],
+    "cached_role": ["USING (shop = 12 OR CASE WHEN shop < 9 THEN 'tenant' ELSE code END = (SELECT current_user))"],
+    "array": ["USING (shop = ANY (ARRAY(SELECT id FROM shops WHERE rating < 3 AND reverse(name) > '')))"],
+    "empty_array": ["USING (shop < 9 AND shop <> ALL (ARRAY(SELECT id FROM shops WHERE rating < 0)))"],
     "expression": ["USING (shop <= (SELECT current_setting('app.shops')::int))"],
     "value": ["USING (shop <= (SELECT max(id) FROM shops WHERE reverse(name) = '3 pohs'))"],
     "list": ["USING (shop IN (SELECT id FROM shops WHERE rating < 3))"],
@@ -75,9 +79,9 @@ def test_reports_have_the_rows_of_the_policies(bare, kind, name):
             assert [engine_rows(db, report) < 200 for report in REPORTS[:3]] == [True] * 3
 
 
-@pytest.mark.slow(keep=["setting-by_partitions", "list-iceberg"])
+@pytest.mark.slow(keep=["setting-by_partitions", "list-iceberg", "array-by_rows"])
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("name", ["setting", "list"])
+@pytest.mark.parametrize("name", ["setting", "list", "array", "cached_role"])
 def test_the_expressions_of_a_query_never_see_a_hidden_row(bare, kind, name):
     forms = ["orders WHERE {0}", "(SELECT {0} AS passes FROM orders) AS o WHERE passes", "orders GROUP BY {0} HAVING {0}"]
     queries = [f"SELECT count(*) FROM {form.format(probe)}" for form in forms for probe in PROBES]

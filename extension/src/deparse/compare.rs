@@ -141,7 +141,13 @@ impl<'a> Statement<'a> {
         check(condition, expression.inputcollid())?;
         let left = self.expression(arguments[0], at)?;
         let left = if condition == Condition::Padded { left.without_padding() } else { left };
-        let Some(known) = self.as_known(arguments[1]) else {
+        let Some(known) = self.as_known_in_policy(arguments[1], at) else {
+            if let Some(link) = arguments[1].downcast::<pg_sys::SubLink>().filter(|_| condition != Condition::Numeric)
+                && let Some(ty) = statement::value_type(types::element(link.node().type_oid()))
+                && let Some(value) = self.policy_result(link, at)
+            {
+                return Ok(values_in(left, word, value, ty));
+            }
             let array = self.expression(without_string_coercion(arguments[1]), at)?;
             let pattern = if word == "IN" { "{}" } else { "(NOT {})" };
             return Ok(Expr::boolean(Template::format(pattern, &[&self.array_has(&array, &left)?])));
@@ -155,11 +161,15 @@ impl<'a> Statement<'a> {
         let Some(ty) = statement::value_type(element) else {
             return not_shippable(format!("an array of {}", types::name(element)));
         };
-        let value = self.run_time_value(known)?;
-        let left = if has_wrong_bounds(ty) { left.masked() } else { left };
-        let list = Template::from(Piece::Values(value, ty));
-        Ok(Expr::boolean(Template::format(&format!("({{}} {word} {{}})"), &[&left.sql, &list])))
+        Ok(values_in(left, word, self.run_time_value(known)?, ty))
     }
+}
+
+/// Deparses IN or NOT IN for the run-time value with this number, an array whose elements have the type `ty`.
+fn values_in(left: Expr, word: &str, value: usize, ty: ColumnType) -> Expr {
+    let left = if has_wrong_bounds(ty) { left.masked() } else { left };
+    let list = Template::from(Piece::Values(value, ty));
+    Expr::boolean(Template::format(&format!("({{}} {word} {{}})"), &[&left.sql, &list]))
 }
 
 /// Looks through the conversion of `varchar[]` to `text[]`.

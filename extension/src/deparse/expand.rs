@@ -4,16 +4,15 @@
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::{
-    constants::is_known,
-    raising::{self, Values},
-};
+use super::raising::{self, Values};
 use crate::pg::{functions, tree::Tree};
 
 /// Longer lists are left to PostgreSQL, because each element repeats the other operand.
 const ELEMENTS_MAX: usize = 50;
 /// Each further argument triples the size of `greatest` and `least`.
 const EXTREME_ARGUMENTS_MAX: usize = 4;
+const TEXT_EQUAL: Oid = Oid::from_u32(pg_sys::TextEqualOperator);
+const TEXT_NOT_EQUAL: Oid = Oid::from_u32(531);
 const NUMERIC_LESS_OR_EQUAL: Oid = Oid::from_u32(1755);
 const NUMERIC_GREATER_OR_EQUAL: Oid = Oid::from_u32(1757);
 
@@ -83,14 +82,18 @@ pub fn extreme_numeric(extreme: Tree<pg_sys::MinMaxExpr>) -> Option<Tree> {
     })
 }
 
-/// Rewrites an equality of a string and a value of type `name`, as in `owner = current_user`, to one of two strings.
-pub fn comparison_with_name(call: Tree<pg_sys::OpExpr>) -> Option<Tree> {
-    let (text, name) = match (call.function().to_u32(), call.args().exactly()?) {
-        (pg_sys::F_TEXTEQNAME, [text, name]) | (pg_sys::F_NAMEEQTEXT, [name, text]) => (text, name),
+/// Rewrites `=` or `<>` of a string and a value of type `name`, as in `owner = current_user`, to one of two strings. `known`
+/// returns the expression for an operand that depends on no row.
+pub fn comparison_with_name<'a>(
+    call: Tree<'a, pg_sys::OpExpr>,
+    known: impl FnOnce(Tree<'a>) -> Option<Tree<'a>>,
+) -> Option<Tree<'a>> {
+    let (operator, text, name) = match (call.function().to_u32(), call.args().exactly()?) {
+        (pg_sys::F_TEXTEQNAME, [text, name]) | (pg_sys::F_NAMEEQTEXT, [name, text]) => (TEXT_EQUAL, text, name),
+        (pg_sys::F_TEXTNENAME, [text, name]) | (pg_sys::F_NAMENETEXT, [name, text]) => (TEXT_NOT_EQUAL, text, name),
         _ => return None,
     };
-    let name =
-        (is_known(name) && call.inputcollid() != pg_sys::InvalidOid).then(|| name.cast_to(pg_sys::TEXTOID))??;
+    let name = known(name).filter(|_| call.inputcollid() != pg_sys::InvalidOid)?.cast_to(pg_sys::TEXTOID)?;
     // SAFETY: both operands are strings.
-    Some(unsafe { call.builder().comparison(pg_sys::TextEqualOperator.into(), call.inputcollid(), text, name) })
+    Some(unsafe { call.builder().comparison(operator, call.inputcollid(), text, name) })
 }

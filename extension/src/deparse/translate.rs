@@ -180,7 +180,8 @@ impl<'a> Statement<'a> {
     }
 
     fn operator(&mut self, expression: Tree<'a, pg_sys::OpExpr>, at: usize) -> Shippable<Expr> {
-        if let Some(comparison) = expand::comparison_with_name(expression) {
+        let known = |name| self.as_known_in_policy(name, at).map(Known::node);
+        if let Some(comparison) = expand::comparison_with_name(expression, known) {
             return self.unconverted(comparison, at);
         }
         let function = expression.function();

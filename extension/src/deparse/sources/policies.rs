@@ -58,26 +58,44 @@ impl<'a> Statement<'a> {
         sql
     }
 
-    /// Lets PostgreSQL evaluate a subquery such as `(SELECT current_tenant())`, if it is part of a policy at level `at`. The
-    /// engine can skip files by its value, and need not support what it contains.
-    pub(super) fn policy_value(&mut self, link: Tree<'a, pg_sys::SubLink>, at: usize) -> Option<Expr> {
+    /// Returns the query of a sublink that is part of a policy at level `at`, if its result is the same for all rows.
+    fn policy_query(&self, link: Tree<'a, pg_sys::SubLink>, at: usize) -> Option<Tree<'a, pg_sys::Query>> {
         let policies = self.levels.get(at)?.query.rtable().first()?.security_quals();
         let query = link.subselect().downcast::<pg_sys::Query>()?;
-        let is_value = link.sub_link_type() == pg_sys::SubLinkType::EXPR_SUBLINK
-            && policies.has_node(|found| found == link.node())
-            && !is_correlated(query)
-            && !query.has_volatile_functions()
-            // PostgreSQL might never run it, so it must not be able to fail.
-            && !self.shape.is_guarded(query);
-        is_value.then_some(())?;
-        // The scan can try a plain expression, and leave the query to PostgreSQL if that fails.
-        if let Some(known) = only_value(query).and_then(Known::check) {
+        let is_constant = !is_correlated(query) && !query.has_volatile_functions();
+        (is_constant && policies.has_node(|found| found == link.node())).then_some(query)
+    }
+
+    /// Like [`Self::as_known`], but also finds the expression in a policy's `(SELECT current_tenant())`. The scan can try
+    /// that, and leave the query to PostgreSQL if it fails.
+    pub fn as_known_in_policy(&self, expression: Tree<'a>, at: usize) -> Option<Known<'a>> {
+        let Some(link) = expression.downcast::<pg_sys::SubLink>() else { return self.as_known(expression) };
+        (link.sub_link_type() == pg_sys::SubLinkType::EXPR_SUBLINK).then_some(())?;
+        Known::check(only_value(self.policy_query(link, at)?)?)
+    }
+
+    /// Lets PostgreSQL run a scalar or `ARRAY` subquery of a policy in advance, and returns the number of its value.
+    pub fn policy_result(&mut self, link: Tree<'a, pg_sys::SubLink>, at: usize) -> Option<usize> {
+        let kinds = [pg_sys::SubLinkType::EXPR_SUBLINK, pg_sys::SubLinkType::ARRAY_SUBLINK];
+        // PostgreSQL might never run a guarded one, so it must not be able to fail.
+        if !kinds.contains(&link.sub_link_type()) || self.shape.is_guarded(self.policy_query(link, at)?) {
+            return None;
+        }
+        self.values.push(link.node().copy());
+        self.has_new_sub_selects = true;
+        Some(self.values.len() - 1)
+    }
+
+    /// Lets PostgreSQL evaluate a scalar subquery, if it is part of a policy at level `at`. The engine can skip files by its
+    /// value, and need not support what it contains.
+    pub(super) fn policy_value(&mut self, link: Tree<'a, pg_sys::SubLink>, at: usize) -> Option<Expr> {
+        (link.sub_link_type() == pg_sys::SubLinkType::EXPR_SUBLINK).then_some(())?;
+        if let Some(known) = self.as_known_in_policy(link.node(), at) {
             return self.known(known).ok();
         }
-        let (ty, number) = (value_type(link.node().type_oid())?, self.values.len());
-        self.values.push(link.node().copy());
+        let ty = value_type(link.node().type_oid())?;
+        let number = self.policy_result(link, at)?;
         self.exact_values.push((number, ty));
-        self.has_new_sub_selects = true;
         let value = Expr::computed(Template::from(Piece::Value(number, ty)), ty).needing_cast();
         Some(Expr { origin: Origin::Value(number), ..value })
     }
