@@ -7,6 +7,7 @@ import pytest
 from cold_indexes import Twins
 from conftest import SCRATCH
 from delta_work import delta_reads
+from metrics import engine_counter
 from orders import Shop
 from probe import Running, fails, waits_for
 
@@ -71,6 +72,21 @@ def test_other_commits_do_not_repeat_the_check_of_a_locked_table(shop, db):
                 other.execute("SELECT pg_current_xact_id()")
                 t.both(f"UPDATE @ SET n = 1 WHERE id = {key}")
         assert work.queries <= 1 and reads.tuples < 3 * ROWS
+
+
+def test_a_write_to_the_lake_does_not_read_all_earlier_delete_files(shop, db):
+    t = users(db, "lake")
+
+    def blocks_read(keys):
+        before = engine_counter(shop.metrics, "cache_hits")
+        for key in keys:
+            t.both(f"UPDATE @ SET n = 1 WHERE id = {key}")
+        return engine_counter(shop.metrics, "cache_hits") - before
+
+    with db.transaction():
+        blocks_read(range(1, 36))
+        assert 0 < blocks_read(range(36, 41)) < 5 * 35
+        t.compare("SELECT * FROM @ ORDER BY id")
 
 
 def test_lookups_follow_the_writes_and_rollbacks_of_their_transaction(db):

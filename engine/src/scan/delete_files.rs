@@ -28,7 +28,7 @@ pub struct DeleteFile {
     /// Only a format other than Parquet needs the whole entry.
     pub entry: Option<Box<iceberg::spec::DataFile>>,
     partition: Key,
-    key: Key,
+    pub key: Key,
 }
 
 /// The delete files of one manifest.
@@ -118,10 +118,9 @@ impl DeleteIndex {
     }
 
     /// Returns the position delete files that name only this data file.
-    pub fn own_positions(&self, file: &DataFile) -> Option<Group> {
-        let (hash, mut group) = (hash_of(&*file.url), Group::default());
-        self.manifests.iter().flat_map(|files| files.of_path(hash)).for_each(|delete| group.add(delete));
-        Some(group).filter(|group| !group.files.is_empty())
+    pub fn own_positions(&self, file: &DataFile) -> Vec<Arc<DeleteFile>> {
+        let hash = hash_of(&*file.url);
+        self.manifests.iter().flat_map(|files| files.of_path(hash)).cloned().collect()
     }
 
     /// Returns the numbers of the manifests that have [`Self::own_positions`].

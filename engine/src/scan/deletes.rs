@@ -18,9 +18,10 @@ use roaring::{MultiOps, RoaringTreemap};
 use tokio::sync::OnceCell;
 
 use super::data_file::DataFile;
-use super::delete_files::{DeleteIndex, Group};
+use super::delete_files::{DeleteFile, DeleteIndex, Group};
 use super::manifest::{DataFiles, DataManifest, hash_of};
 use super::{REQUESTS_MAX, Scan};
+use crate::cache::Key;
 
 /// This many files of one group are read at a time.
 const GROUP_REQUESTS: usize = 16;
@@ -94,12 +95,13 @@ impl Scan {
         let reader = Reader::uncached(Arc::new(self.io.clone()));
 
         let (own, shared) = (index.own_positions(file), index.shared_positions(file));
-        let own = own.as_ref();
-        if own.is_some() || !shared.is_empty() {
+        if !own.is_empty() || !shared.is_empty() {
             // A lookup of one row must not merge the bitmaps of all delete files again.
             let name = self.io.key.child(format!("deleted {} {}", file.sequence_number, file.url));
-            let key = own.iter().chain(&shared).fold(name, |key, group| key.plus(group.key));
-            bitmaps.push(cache.get_or_parse(key, self.merge_positions(&reader, own, &shared, file)).await?);
+            let of_shared = shared.iter().fold(name, |key, group| key.plus(group.key));
+            let key = own.iter().fold(of_shared, |key, delete| key.plus(delete.key));
+            let merge = self.merge_positions(&reader, own, (&shared, of_shared), file);
+            bitmaps.push(cache.get_or_parse(key, merge).await?);
         }
         for group in index.equality(file) {
             let key = group.key.child(format!("{} {}", file.sequence_number, file.url));
@@ -108,22 +110,33 @@ impl Scan {
         Ok(())
     }
 
+    /// Each write adds a delete file, so this starts from the cached bitmap of an earlier state if there is one. Its key is that
+    /// of the `shared` groups plus those of the older files among `own`.
     async fn merge_positions(
         &self,
         reader: &Reader,
-        own: Option<&Group>,
-        shared: &[&Group],
+        mut own: Vec<Arc<DeleteFile>>,
+        (shared, of_shared): (&[&Group], Key),
         file: &DataFile,
     ) -> Result<(RoaringTreemap, usize)> {
-        let mut loaded = Vec::new();
-        if let Some(group) = own {
-            loaded.push(Arc::new(self.read_positions(reader, group).await?.0));
+        own.sort_by_key(|delete| delete.file.sequence);
+        let (mut keys, mut key) = (Vec::new(), of_shared);
+        for delete in &own {
+            keys.push(key);
+            key = key.plus(delete.key);
         }
-        for group in shared {
-            loaded.push(self.shared_group(group, self.read_positions(reader, group)).await?);
+        let cached = |count: usize| Some((count, self.io.objects.cache.parsed::<RoaringTreemap>(keys[count])?));
+        let (count, earlier) = (0..own.len()).rev().find_map(cached).unzip();
+        let mut loaded = vec![Arc::new(self.read_positions(reader, &own[count.unwrap_or(0)..]).await?.0)];
+        if earlier.is_none() {
+            for group in shared {
+                loaded.push(self.shared_group(group, self.read_positions(reader, &group.files)).await?);
+            }
         }
         let named = loaded.iter().filter_map(|positions| positions.get(&*file.url)).flatten();
-        let deleted = named.filter(|(number, _)| *number >= file.sequence_number).map(|(_, bitmap)| &**bitmap).union();
+        let applying = named.filter(|(number, _)| *number >= file.sequence_number).map(|(_, bitmap)| &**bitmap);
+        let bitmaps: Vec<&RoaringTreemap> = applying.chain(earlier.as_deref()).collect();
+        let deleted: RoaringTreemap = bitmaps.union();
         let bytes = deleted.serialized_size();
         Ok((deleted, bytes))
     }
@@ -143,16 +156,16 @@ impl Scan {
         Ok(cell.get_or_try_init(init).await?.clone().downcast().expect("a group has one kind of deletes"))
     }
 
-    async fn read_positions(&self, reader: &Reader, group: &Group) -> Result<(Positions, usize)> {
+    async fn read_positions(&self, reader: &Reader, files: &[Arc<DeleteFile>]) -> Result<(Positions, usize)> {
         let read = |position: usize| async move {
-            let delete = &group.files[position];
+            let delete = &files[position];
             let named = match &delete.entry {
                 Some(entry) => positions::read(reader, entry).await,
                 None => positions::read_parquet(reader, &delete.file.path).await,
             };
             Ok::<_, LakeError>((delete.file.sequence, named.inspect_err(|_| self.evict(&delete.file))?))
         };
-        let mut reads = futures::stream::iter(0..group.files.len()).map(read).buffer_unordered(GROUP_REQUESTS);
+        let mut reads = futures::stream::iter(0..files.len()).map(read).buffer_unordered(GROUP_REQUESTS);
         let (mut positions, mut bytes) = (Positions::new(), 0);
         while let Some((sequence_number, named)) = reads.try_next().await? {
             for (path, bitmap) in named {
