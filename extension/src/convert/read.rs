@@ -136,7 +136,7 @@ pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Resu
         }
         ColumnType::Text | ColumnType::Json => {
             let strings = array.as_string::<i32>();
-            refuse_nul(strings.value_data(), name)?;
+            refuse_nul(strings, name)?;
             let offsets: Vec<usize> = (0..n).map(|i| arena.varlena(strings.value(i).as_bytes())).collect();
             offsets.into_iter().map(|at| arena.datum(at)).collect()
         }
@@ -147,7 +147,7 @@ pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Resu
         }
         ColumnType::Bpchar => {
             let strings = array.as_string::<i32>();
-            refuse_nul(strings.value_data(), name)?;
+            refuse_nul(strings, name)?;
             let width = usize::try_from(typmod - pg_sys::VARHDRSZ).unwrap_or(0);
             let mut padded = Vec::new();
             let offsets: Vec<usize> = (0..n)
@@ -176,13 +176,13 @@ pub fn column(array: &ArrayRef, ty: ColumnType, typmod: i32, name: &str) -> Resu
         }
         ColumnType::Jsonb | ColumnType::Nested | ColumnType::Interval => {
             let strings = array.as_string::<i32>();
-            refuse_nul(strings.value_data(), name)?;
+            refuse_nul(strings, name)?;
             let input = if ty == ColumnType::Interval { io::interval_from_text } else { io::jsonb_from_text };
             parse_distinct(strings, |texts| texts.iter().map(|text| input(text, typmod)).collect())
         }
         ColumnType::AsText { type_oid } => {
             let strings = array.as_string::<i32>();
-            refuse_nul(strings.value_data(), name)?;
+            refuse_nul(strings, name)?;
             parse_distinct(strings, |texts| super::parsed_text::parse(texts, type_oid.into()))
         }
         ColumnType::Float4Array => real_arrays(array),
@@ -267,8 +267,10 @@ fn uuid(text: &str) -> Option<[u8; 16]> {
 }
 
 /// PostgreSQL text cannot hold U+0000, which other writers of the lake may have stored.
-fn refuse_nul(bytes: &[u8], name: &str) -> Result<()> {
-    if bytes.contains(&0) {
+fn refuse_nul(strings: &StringArray, name: &str) -> Result<()> {
+    // A slice shares the bytes of all rows of its array.
+    let offsets = strings.value_offsets();
+    if strings.value_data()[offsets[0] as usize..offsets[strings.len()] as usize].contains(&0) {
         return Err(Error::Refused {
             sqlstate: "22021",
             message: format!(
