@@ -4,6 +4,7 @@
 //! decoded twice.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::ops::Range;
 
 use coldfront_core::frame::BATCH_TARGET_BYTES;
@@ -34,10 +35,33 @@ struct ReadRow {
     origin: Origin,
 }
 
+/// A search looks up each row three times, which took longer with the default hasher than decoding the row.
+#[derive(Default)]
+struct RowHasher(u64);
+
+impl Hasher for RowHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        let product = u128::from(self.0 ^ number) * 0x9e37_79b9_7f4a_7c15;
+        self.0 = product as u64 ^ (product >> 64) as u64;
+    }
+
+    fn write_usize(&mut self, number: usize) {
+        self.write_u64(number as u64);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// The rows that have been read for one request.
 #[derive(Default)]
 pub struct ReadRows {
-    rows: HashMap<Row, ReadRow>,
+    rows: HashMap<Row, ReadRow, BuildHasherDefault<RowHasher>>,
     bytes: Vec<u8>,
 }
 
@@ -70,8 +94,7 @@ impl KeyReader {
         loop {
             self.projection.decode(target, state, &mut hits, is_canceled)?;
             for Hit { file, position, values, origin, .. } in hits.rows.extract_if(.., |it| it.values.is_some()) {
-                let (key, values) = self.split(target, &hits.bytes[values.unwrap_or_default()]);
-                let [key, values] = [&key, values].map(|bytes| append(&mut read.bytes, bytes));
+                let (key, values) = self.split(target, &hits.bytes[values.unwrap_or_default()], &mut read.bytes);
                 read.rows.insert((file, position), ReadRow { key, values, origin });
             }
             if hits.rows.is_empty() || (read.is_full() && read.rows.contains_key(&rows[0])) {
@@ -80,12 +103,12 @@ impl KeyReader {
         }
     }
 
-    /// Returns the key and the requested values of a row.
-    fn split<'r>(&self, target: &Target, row: &'r [u8]) -> (Vec<u8>, &'r [u8]) {
-        let mut rest = Values(row);
+    /// Appends the key and the requested values of a row to a buffer, and returns where they are.
+    fn split(&self, target: &Target, row: &[u8], buffer: &mut Vec<u8>) -> (Range<usize>, Range<usize>) {
+        let (mut rest, start) = (Values(row), buffer.len());
         rest.by_ref().take(self.requested).for_each(drop);
-        let key = target.layout.key(self.key_columns.iter().map(|at| Values(row).nth(*at).flatten()));
-        (key, &row[..row.len() - rest.0.len()])
+        target.layout.push_key(buffer, self.key_columns.iter().map(|at| Values(row).nth(*at).flatten()));
+        (start..buffer.len(), append(buffer, &row[..row.len() - rest.0.len()]))
     }
 }
 

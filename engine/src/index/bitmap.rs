@@ -1,14 +1,15 @@
 //! Counts or lists the rows of ranges of keys, without their values. A backend combines such lists, as a bitmap scan does,
 //! and then fetches only the rows that remain.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use coldfront_core::index::positions::Positions;
 use coldfront_core::index::seek::Range;
 
-use super::base::{self, Error, Result};
+use super::base::{self, Error, Id, Result};
 use super::files::cursor::Cursor;
+use super::files::packs;
 use super::files::postings::{self, Row};
 use super::files::run::Run;
 use super::registry::View;
@@ -26,6 +27,8 @@ pub struct Bitmaps<'a> {
     pub is_canceled: Option<IsCanceled<'a>>,
     /// The number of entries that have been read.
     pub entries: Cell<u64>,
+    /// The abridged rows that were listed although they may lie beyond an end of their range.
+    pub doubtful: RefCell<Vec<(Id, u64)>>,
 }
 
 impl Bitmaps<'_> {
@@ -110,8 +113,19 @@ impl Bitmaps<'_> {
         keep: &mut impl FnMut(&[Row]) -> bool,
     ) -> Result<bool> {
         let (mut next, mut common) = (self.open(run, range)?, Vec::new());
+        // A number of kept bits, and what those make of the range's upper end.
+        let mut end = (0, Vec::new());
         while let Some(cursor) = next.as_mut().filter(|cursor| cursor.place().0 < &range.high[..]) {
             self.count_entry()?;
+            if let Some(kept_bits) = cursor.kept_bits() {
+                if end.0 != kept_bits {
+                    end = (kept_bits, packs::lower_bound(&range.high, kept_bits));
+                }
+                let (bits, member, position) = cursor.place();
+                if bits < &range.low[..] || bits >= &end.1[..] {
+                    self.doubtful.borrow_mut().push((run.members[member as usize].id, position));
+                }
+            }
             let rows = cursor.rest_of_list();
             let later = wanted.map(|wanted| intersect(rows, wanted, &mut common));
             if !keep(if wanted.is_some() { &common } else { rows }) {

@@ -31,6 +31,7 @@
 //! |---|---|
 //! | `seek`, `coverage`, `verify`, `upkeep`, `erase` | the requests, and work that follows commits or the clock |
 //! | `abridged` | the whole keys of the abridged rows that a lookup meets |
+//! | `chains`, `matches` | the rows that a column of a found row names; the exact rows of a count |
 //! | `fetch`, `bitmap`, `build` | the values of rows; their positions alone; new runs |
 //! | `prewarm`, `filters`, `merge`, `reread` | filling the cache of pages; writing bare filters; merging runs, also abridged ones |
 //! | `target` | an index in one state of its table |
@@ -42,12 +43,14 @@ mod abridged;
 mod base;
 mod bitmap;
 mod build;
+mod chains;
 mod coverage;
 mod erase;
 mod fetch;
 mod files;
 mod filters;
 mod jobs;
+mod matches;
 mod merge;
 mod prewarm;
 mod registry;

@@ -8,17 +8,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use coldfront_core::frame::{BATCH_TARGET_BYTES, FRAME_MAX_BYTES, Failure};
+use coldfront_core::index::positions::Positions;
 use coldfront_core::index::seek::{self, CacheReport, Part, Range, Reply, Seek, Task};
 use coldfront_core::index::{Column, Definition};
+use coldfront_core::types::ColumnType;
 use metrics::counter;
 
 use super::abridged::{KeyReader, ReadRows};
 use super::base::{self, Error, Id, Result, now_ms};
 use super::bitmap::Bitmaps;
 use super::build::{self, SMALL_ROWS};
+use super::chains;
 use super::fetch::{Hit, Hits, IMMEDIATE_ROWS_MAX, Origin, Projection};
 use super::files::cursor::{Cursor, Input, Merged, Recall};
 use super::files::run::CHECK_ROWS;
+use super::matches::Matches;
 use super::prewarm;
 use super::registry::View;
 use super::source::files::{Bounds, LiveFile};
@@ -43,6 +47,7 @@ type File = (Id, usize);
 pub struct Lookup {
     /// This is `None` if the index cannot serve these columns.
     plan: Option<(Target, Projection, KeyReader)>,
+    types: Vec<ColumnType>,
     pub snapshot: Option<i64>,
     pub sequence: i64,
 }
@@ -55,7 +60,8 @@ impl Lookup {
             let (projection, keys) = (Projection::new(&target, columns)?, KeyReader::new(&target, columns)?);
             Ok((target, projection, keys))
         });
-        Self { plan: plan.ok(), snapshot: version.snapshot_id(), sequence }
+        let types = columns.iter().map(|column| column.ty).collect();
+        Self { plan: plan.ok(), types, snapshot: version.snapshot_id(), sequence }
     }
 
     /// Returns `None` if the lookup has to be [declined](Self::decline).
@@ -79,6 +85,16 @@ impl Lookup {
 
     /// Answers a request if that takes only a little work on the cache and on local files.
     pub fn seek_now(&self, state: &State, seek: &Seek) -> Option<Vec<u8>> {
+        Some(self.follow(state, seek, self.search_now(state, seek)?))
+    }
+
+    /// Extends a reply if its request asks for a chain of rows.
+    fn follow(&self, state: &State, seek: &Seek, reply: Vec<u8>) -> Vec<u8> {
+        let key_of = |column: usize, value: &[u8]| self.plan.as_ref()?.0.layout.prefix(*self.types.get(column)?, value);
+        chains::follow((seek, reply), self.types.len(), key_of, |step| self.search_now(state, step))
+    }
+
+    fn search_now(&self, state: &State, seek: &Seek) -> Option<Vec<u8>> {
         let (target, columns, keys) = self.plan.as_ref()?;
         let view = target.cached_view(state)?;
         let is_short = (seek.ranges.len() * view.uncovered.len().max(1)) as u64 <= IMMEDIATE_STEPS;
@@ -97,7 +113,9 @@ impl Lookup {
             match &needed_files(state, &view, seek)[..] {
                 [] => search.run(self.head()),
                 // The backend can use the positions in the other files, and scan only these.
-                uncovered if seek.task != Task::Fetch && uncovered.len() <= LISTED_FILES_MAX => {
+                uncovered
+                    if matches!(seek.task, Task::Count | Task::List { .. }) && uncovered.len() <= LISTED_FILES_MAX =>
+                {
                     counter!(names::INDEX_DECLINED_TOTAL).increment(1);
                     let files = uncovered.iter().map(|file| file.data.url.to_string()).collect();
                     search.run(Reply { uncovered_files: uncovered.len() as u32, files, ..self.head() })
@@ -107,7 +125,7 @@ impl Lookup {
         };
         for _ in 0..ATTEMPTS {
             match attempt() {
-                Ok(reply) => return Ok(reply),
+                Ok(reply) => return Ok(self.follow(state, seek, reply)),
                 Err(Error::Lost) => _ = target.index.remove_damaged(),
                 Err(error) => return error.tolerate(&state.io.objects).map(|()| self.decline(1)),
             }
@@ -164,15 +182,30 @@ impl<'a> Search<'a> {
         self.state.used_ms.store(now_ms, Relaxed);
         self.target.index.used_ms.store(now_ms, Relaxed);
         let &Self { state, view, is_canceled, seek: Seek { ranges, rows_max, task, .. }, .. } = self;
-        let bitmaps = Bitmaps { state, view, is_canceled, entries: 0.into() };
+        let bitmaps = Bitmaps { state, view, is_canceled, entries: 0.into(), doubtful: Vec::new().into() };
         head.is_abridged = view.is_abridged();
         match task {
-            Task::Fetch => return self.fetch(head),
+            Task::Fetch | Task::Follow { .. } => return self.fetch(head),
             Task::Count => head.counts = ranges.iter().map(|range| bitmaps.count(range)).collect::<Result<_>>()?,
             Task::List { within } => head.positions = bitmaps.list(ranges, within.as_ref(), (*rows_max).into())?,
+            Task::Match { below } => {
+                head.positions = self.matches(&bitmaps, below.as_ref())?;
+                let numbers =
+                    head.positions.iter().flat_map(Positions::files).filter_map(|(id, _)| state.number_of(id));
+                head.files = numbers.map(|number| state.files[number].data.url.to_string()).collect();
+            }
         }
         self.target.store.seeks.increment(1);
         Ok(seek::encode(&head))
+    }
+
+    fn matches(&self, bitmaps: &Bitmaps<'_>, below: Option<&(Column, Vec<u8>)>) -> Result<Option<Positions>> {
+        let &Self { target, keys, state, is_canceled, seek: Seek { ranges, rows_max, .. }, .. } = self;
+        let Some(mut rows) = bitmaps.list(ranges, None, (*rows_max).into())? else { return Ok(None) };
+        let matches = Matches { target, keys, state, is_canceled };
+        matches.remove_deleted(&mut rows)?;
+        matches.remove_outside(&mut rows, &bitmaps.doubtful.take(), ranges)?;
+        Ok(below.is_none_or(|bound| matches.are_below(&rows, bound)).then_some(rows))
     }
 
     fn fetch(&self, mut head: Reply) -> Result<Vec<u8>> {
@@ -376,6 +409,7 @@ impl<'a> Search<'a> {
             let Some(values) = hit.values.as_ref().filter(|_| bytes < BATCH_TARGET_BYTES) else { break };
             let number = numbers.entry(hit.file).or_insert_with(|| {
                 reply.files.push(String::from(&*self.state.files[hit.file].data.url));
+                reply.file_ids.push(self.state.files[hit.file].id);
                 reply.files.len() as u32 - 1
             });
             reply.rows.push((*number, hit.position));

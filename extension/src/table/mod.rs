@@ -91,6 +91,7 @@ pub fn end_transaction() {
     if real_tables::may_be_open() {
         indexes::keys::lake_state::transaction_changed();
         indexes::read_ahead::end_transaction();
+        indexes::referring_rows::end_transaction();
         base_snapshots::forget_checks();
         access::old_rows::reset();
         access::overtaken::forget();

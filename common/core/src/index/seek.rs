@@ -44,11 +44,17 @@ pub enum Task {
     /// It has their values.
     #[default]
     Fetch,
+    /// It has their values, and then those of up to `steps` [further keys](Reply::followed). Each is the value of the
+    /// requested column with this number in the last row so far, and is looked up in the first key column.
+    Follow { column: u32, steps: u32 },
     /// It has [estimates](Reply::counts) of their numbers.
     Count,
     /// It has their [positions](Reply::positions), or only those that are also in `within`. An index of stored keys may
     /// add a few rows from just beyond each end of a range.
     List { within: Option<Positions> },
+    /// It has the positions of exactly those that no delete file removes. The ranges must ascend. With `below`, it has
+    /// none unless the manifests prove that this column of each row has a lesser key than the given one.
+    Match { below: Option<(Column, Vec<u8>)> },
 }
 
 /// The keys from `low`, up to but not including `high`.
@@ -74,6 +80,8 @@ pub struct Reply {
     pub ranges: Vec<Part>,
     /// The files of the rows. If some files are uncovered, this is empty or has all files that the scan needs.
     pub files: Vec<String>,
+    /// The ID of each file, if the reply has rows.
+    pub file_ids: Vec<FileId>,
     /// The index in `files` and the position of each row that no delete file removes.
     pub rows: Vec<(u32, u64)>,
     /// The key of each row, if the request asks for them.
@@ -87,7 +95,10 @@ pub struct Reply {
     /// For [`Task::Count`], an estimate for each range.
     pub counts: Vec<u64>,
     /// For [`Task::List`], the rows of the covered files, unless there are too many. `files` then has all uncovered ones.
+    /// For [`Task::Match`], it has the files of these rows instead, in the same order.
     pub positions: Option<Positions>,
+    /// For [`Task::Follow`], the key of each outcome that follows those of the request's ranges.
+    pub followed: Vec<Vec<u8>>,
 }
 
 /// What the planner should expect of the next lookups in the table.

@@ -80,13 +80,19 @@ impl Layout {
         }
     }
 
-    /// Returns the key of a row, given the values of the key columns as a reply has them.
-    pub fn key<'v>(&self, values: impl Iterator<Item = Option<&'v [u8]>>) -> Vec<u8> {
-        let mut key = Vec::new();
+    /// Appends the key of a row, given the values of the key columns as a reply has them.
+    pub fn push_key<'v>(&self, key: &mut Vec<u8>, values: impl Iterator<Item = Option<&'v [u8]>>) {
         for ((ty, order), value) in self.keys.iter().zip(values) {
-            key::push(&mut key, value.map_or(Value::Null, |bytes| key_value(*ty, bytes)), *order);
+            key::push(key, value.map_or(Value::Null, |bytes| key_value(*ty, bytes)), *order);
         }
-        key
+    }
+
+    /// Returns the prefix of the keys whose first column equals a value of any column, if the two are encoded alike.
+    pub fn prefix(&self, ty: T, value: &[u8]) -> Option<Vec<u8>> {
+        let (_, order) = self.keys.first().filter(|(own, _)| *own == ty || encoding(*own) == encoding(ty))?;
+        let mut key = Vec::new();
+        key::push(&mut key, key_value(ty, value), *order);
+        Some(key)
     }
 
     /// Returns where [`Self::decode`] puts the exact value of a field.

@@ -117,6 +117,14 @@ impl State {
         Some(all.get(&number)?.as_ref().is_some_and(|deleted| deleted.contains(position)))
     }
 
+    /// Like [`Self::is_deleted`], for all rows of a file.
+    pub(in crate::index) fn deleted_in(&self, number: usize) -> Option<Option<Arc<RoaringTreemap>>> {
+        if !self.scan.has_delete_files() {
+            return Some(None);
+        }
+        self.deleted.read().unwrap_or_else(PoisonError::into_inner).get(&number).cloned()
+    }
+
     pub(in crate::index) fn load_deletes(
         &self,
         numbers: impl Iterator<Item = usize>,

@@ -158,6 +158,15 @@ pub fn remember_key(key: Vec<u8>, id: u64) {
     });
 }
 
+/// Forgets the recorded lookups now if so many further ones would cause that, and would then be lost before their use.
+pub fn make_room_for_keys(count: usize) {
+    ROWS.with_borrow_mut(|rows| {
+        if rows.by_key.len() + 2 * count > KEYS_MAX {
+            rows.by_key.clear();
+        }
+    });
+}
+
 pub fn by_key(key: &[u8]) -> Option<u64> {
     ROWS.with_borrow(|rows| rows.by_key.get(key).copied())
 }

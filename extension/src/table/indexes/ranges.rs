@@ -44,6 +44,33 @@ pub unsafe fn of(search: &Search, parts: &[Part], values: Values) -> Option<Vec<
     Some(prefixes.iter().filter(|_| within.low < within.high).map(range).collect())
 }
 
+/// Whether the columns can hold each operand, so that no range has been widened for it.
+///
+/// # Safety
+/// As for [`of`].
+pub unsafe fn are_exact(search: &Search, parts: &[Part], values: Values) -> bool {
+    let bounds = search.bounds.iter().map(|test| (test, &parts[search.listed.len()]));
+    let mut key = Vec::new();
+    // SAFETY: each datum, or each element of an array, has the type of its operand.
+    search.listed.iter().zip(parts).chain(bounds).all(|(test, part)| unsafe {
+        test.operands().iter().all(|operand| {
+            let datums = match (test, values(operand)) {
+                (Test::IsAmong(_), Some(array)) => io::array_elements(array),
+                (_, value) => vec![value],
+            };
+            datums.into_iter().flatten().all(|datum| {
+                key.clear();
+                part.encoding.push(&mut key, (datum, operand.ty), part.order, End::Lower) == Some(true)
+            })
+        })
+    })
+}
+
+/// Returns the range that [`of`] gives for these values of the listed columns, if the search has no bounds.
+pub fn of_listed(key: Vec<u8>) -> Range {
+    Range { high: [&key[..], &key::after(Vec::new())].concat(), low: key, ..Range::default() }
+}
+
 pub fn with_prefix(prefix: Vec<u8>) -> Range {
     Range { high: key::after(prefix.clone()), low: prefix, ..Range::default() }
 }

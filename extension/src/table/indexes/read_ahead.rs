@@ -265,6 +265,7 @@ impl Batch {
         for same in all.rows[first..end].chunk_by(|a, b| a.0 == b.0) {
             reply.rows.extend(same.iter().map(|(_, position)| (reply.files.len() as u32, *position)));
             reply.files.push(all.files.get(same[0].0 as usize)?.clone());
+            reply.file_ids.push(*all.file_ids.get(same[0].0 as usize)?);
         }
         Some(Answer {
             reply,

@@ -1,20 +1,26 @@
 //! Fetches cold rows through an index, and removes those that a snapshot does not see.
 
+mod counts;
 pub mod deleted_edges;
+mod links;
+mod previews;
 
 use std::{cell::RefCell, rc::Rc};
 
 use arrow_array::ArrayRef;
 use coldfront_core::{
     frame::{Scope, Source},
-    index::seek::{self, Reply, Seek, Subject},
+    index::{
+        positions::FileId,
+        seek::{self, Reply, Seek, Subject},
+    },
 };
 use pgrx::pg_sys::{self, Datum};
 
 use super::{
     coverage,
     description::{ColdIndex, Indexes},
-    observations,
+    observations, ranges,
     read_ahead::{self, Answer},
     state::State,
 };
@@ -61,6 +67,7 @@ pub struct Counts {
     pub seeks: u64,
     pub rows_from_copies: u64,
     pub rows_from_pages: u64,
+    pub rows_counted: u64,
     pub uncovered_files: u64,
 }
 
@@ -73,6 +80,10 @@ pub struct Rows {
     deferred: Vec<(i16, ArrayRef)>,
     /// The rows lack some of the reader's attributes.
     is_partial: bool,
+    /// The rows are partial, and have to be [completed](Reader::complete) before they are stored.
+    pub is_preview: bool,
+    /// The ID of the first row of each file, and the engine's name for that file.
+    files: Vec<(u64, FileId)>,
 }
 
 /// What a reply has for one range.
@@ -223,7 +234,8 @@ impl Reader {
         Ok(self.ask(index, &subject, request, may_compute)?.map(|answer| answer.reply))
     }
 
-    /// Returns the rows of the request's first ranges, or `None` if they have to be scanned.
+    /// Returns the rows of the request's first ranges, or `None` if they have to be scanned. The request also gets the ranges
+    /// that the engine has followed.
     pub fn seek(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
         self.files_to_scan.clear();
         let (subject, index, delta) = (self.subject.clone(), self.index.clone(), self.lake.delta);
@@ -247,6 +259,14 @@ impl Reader {
             self.files_to_scan = answer.reply.files;
         }
         Ok(None)
+    }
+
+    /// Like [`Self::seek`], but the rows with tombstones count as visible.
+    pub fn seek_with_deleted(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
+        let former = std::mem::replace(&mut self.with_deleted, true);
+        let found = self.seek(request);
+        self.with_deleted = former;
+        found
     }
 
     /// Like [`Self::seek`], but any other attributes than these are NULL.
@@ -313,7 +333,8 @@ impl Reader {
     fn send(&mut self, subject: &[u8], request: &mut Seek) -> Result<Answer> {
         let frame = indexes::seek(request, subject, self.state.own_changes.is_some())
             .map_err(|error| snapshot::expired(&self.lake.cold.table, self.state.version, &error).unwrap_or(error))?;
-        let (reply, values): (Reply, _) = seek::decode(&frame.payload).map_err(|_| malformed())?;
+        let (mut reply, values): (Reply, _) = seek::decode(&frame.payload).map_err(|_| malformed())?;
+        request.ranges.extend(reply.followed.drain(..).map(ranges::of_listed));
         if let Some(work) = &self.work {
             work.add(ScanStats {
                 rows: reply.rows.len() as u64,
@@ -379,17 +400,25 @@ impl Reader {
             ids: reply.rows.iter().map(id).collect::<Result<_>>()?,
             columns: columns.collect::<Result<_>>()?,
             deferred,
+            files: files
+                .iter()
+                .zip(&reply.file_ids)
+                .map(|(number, id)| Ok((rowid::pack(*number, 0)?, *id)))
+                .collect::<Result<_>>()?,
             is_partial: false,
+            is_preview: false,
         })
     }
 
     fn is_visible(&self, rows: &Rows, row: usize) -> bool {
-        let id = rows.ids[row];
         // SAFETY: the column has the type of the cutoff.
         self.lake.upper_bound.is_none_or(|it| rows.value(row, it.key).is_some_and(|key| unsafe { it.exceeds(key) }))
-            && !self.lake.is_hidden
-            && !self.replaced.contains(id)
-            && (self.with_deleted || !self.has_tombstone(id))
+            && self.is_live(rows.ids[row])
+    }
+
+    /// Like [`Self::is_visible`], for a row that is known to be below the cutoff.
+    fn is_live(&self, id: u64) -> bool {
+        !self.lake.is_hidden && !self.replaced.contains(id) && (self.with_deleted || !self.has_tombstone(id))
     }
 
     fn has_tombstone(&self, id: u64) -> bool {

@@ -92,6 +92,13 @@ impl<'a> Search<'a> {
         self.listed.iter().chain(&self.bounds).flat_map(Test::operands)
     }
 
+    /// Whether the ranges can stand for all these conditions, provided that [their values](super::ranges::are_exact) do too.
+    pub fn replaces(&self, parts: &[Part], conditions: &[Tree<'a>]) -> bool {
+        parts.iter().all(|part| part.is_stored)
+            && !self.bounds.iter().any(|test| matches!(test, Test::Prefix { .. }))
+            && conditions.iter().all(|it| self.conditions.contains(it) && !it.is::<pg_sys::RowCompareExpr>())
+    }
+
     /// Returns whether the index has to be read backward for an order, or `None` if it does not have that order.
     pub fn direction(&self, parts: &[Part], order: &[SortKey]) -> Option<bool> {
         let is_fixed = |at: usize| self.listed.get(at).is_some_and(Test::has_one_value);

@@ -20,12 +20,14 @@ mod merge;
 mod named_rows;
 mod offset;
 pub(in crate::table) mod outer_rows;
+mod parents;
 mod plan;
+mod previews;
 mod requests;
 mod sample;
 mod table_scan;
 
-use std::{cell::Cell, ffi::CStr};
+use std::{cell::Cell, ffi::CStr, slice::from_raw_parts};
 
 use pgrx::{
     pg_guard,
@@ -312,6 +314,14 @@ unsafe extern "C-unwind" fn next_of_either_part(node: *mut pg_sys::ScanState) ->
         false => merge.next(scan, heap, cold).or_raise(),
     };
     match next {
+        // A copy would form a tuple, which the node would take apart again.
+        Next::Cold(row, _) if row != slot && cold.nested.needs_only_values => {
+            row.deform_all();
+            let ((values, nulls), count) = (row.read(|it| (it.tts_values, it.tts_isnull)), row.descriptor().count());
+            // SAFETY: both slots have the table's row type, and the merge keeps its row until it is asked for the next one.
+            unsafe { slot.store_values(from_raw_parts(values, count), from_raw_parts(nulls, count)) };
+            slot.set_table(row.table());
+        }
         Next::Hot(row) | Next::Cold(row, _) if row != slot => {
             // SAFETY: both slots have the table's row type.
             unsafe { pg_sys::ExecCopySlot(slot.as_ptr(), row.as_ptr()) };
@@ -338,8 +348,16 @@ unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut TupleTab
     }
     // SAFETY: the node begins with a scan state, and `begin` has initialized it.
     unsafe {
-        let row = ExecScan(node.cast(), Some(next), Some(recheck));
+        let has_counted = parts(node).1.cold.counted > 0;
+        let row = if has_counted { std::ptr::null_mut() } else { ExecScan(node.cast(), Some(next), Some(recheck)) };
         let (scan, state) = parts(node);
+        // Such rows satisfy all conditions, and the node has no outputs.
+        if state.cold.counted > 0 {
+            state.cold.counted -= 1;
+            let empty = Slot::new((*node).ss.ps.ps_ResultTupleSlot);
+            empty.store_values(&[], &[]);
+            return empty.as_ptr();
+        }
         if state.cold.lacks_lock && !state.cold.is_excluded {
             lock_if_movable(scan);
         }

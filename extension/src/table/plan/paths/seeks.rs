@@ -4,7 +4,10 @@ use pgrx::pg_sys::{self};
 
 use super::{
     bitmaps, early_stop,
-    prices::{BATCHED_KEY_COST, CACHED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST, SKIPPED_ROW_COST},
+    prices::{
+        BATCHED_KEY_COST, CACHED_ROW_COST, ENGINE_ROW_COST, ENTRY_COST, POSTING_COST, Prices, SEEK_COST,
+        SKIPPED_ROW_COST,
+    },
     ranges::{self, Ranges, summarizes},
 };
 use crate::{
@@ -40,6 +43,16 @@ const ESTIMATE_MARGIN: f64 = 2.0;
 const GUESS_WEIGHT: f64 = 0.25;
 /// A discarded row saves this share of the cost of a received one.
 const UNPARSED_SAVING: f64 = 0.7;
+/// A scan fetches previews if they spare it at least this many rows, and this many columns or bytes of each.
+const SPARED_ROWS_MIN: f64 = 100.0;
+const SPARED_COLUMNS_MIN: usize = 3;
+const SPARED_BYTES_MIN: i32 = 128;
+/// The rows that pass are fetched twice, so they must be at most this share.
+const PREVIEWED_SHARE_MAX: f64 = 0.3;
+/// Fewer rows than this are not counted by their positions, so that repeated lookups can share their requests.
+const COUNTED_ROWS_MIN: f64 = 32.0;
+/// A counted row that is passed on without values.
+const COUNTED_ROW_COST: f64 = 0.005;
 /// A top-N scan also tries a bitmap if it expects to discard this many rows.
 const DISCARDED_ROWS: f64 = 100.0;
 
@@ -75,7 +88,18 @@ pub fn of_lookup(lake: &Lake, index: pg_sys::Oid) -> Option<SeekPlan> {
 /// The limits suit a small table whose pages are cached.
 fn plan_for_ranges((index, variant): (u32, u8)) -> SeekPlan {
     let (first_rows, rows_max) = (FIRST_ROWS[0] as u32, (QUERY_COST / CACHED_ROW_COST) as u32);
-    SeekPlan { index, variant, first_rows, rows_max, bitmap: None, reads_ranges: true, discards_rows: false }
+    let [discards_rows, previews_rows, counts_rows] = [false; 3];
+    SeekPlan {
+        index,
+        variant,
+        first_rows,
+        rows_max,
+        bitmap: None,
+        reads_ranges: true,
+        discards_rows,
+        previews_rows,
+        counts_rows,
+    }
 }
 
 /// A cheap test of whether an index could serve a range table entry of a query that has not been planned.
@@ -238,24 +262,71 @@ impl<'a> Scan<'a> {
 
         let skipped = fetched * wanted.map_or(0.0, |wanted| self.skipped_rows() / wanted).min(1.0);
         let fetched = fetched - skipped;
-        let fetching = match index.has_values() && prices.reads_only(info.attributes()) {
-            true => fetched * (CACHED_ROW_COST / 2.0 + prices.received_row()),
-            false => {
-                let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
-                prices.fetch(fetched, prices.span(&ranges.search.conditions) * passed)
-            }
+        let (kept, is_in_entries) = (prices.share(&others), index.has_values() && prices.reads_only(info.attributes()));
+        let fetch = |rows: f64| {
+            let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
+            prices.fetch(rows, prices.span(&ranges.search.conditions) * passed)
+        };
+        let testing = (fetched + skipped) * prices.test(self.conditions);
+        let counts_rows = wanted.is_none() && fetched >= COUNTED_ROWS_MIN && self.only_counts(index, &ranges);
+        let previews_rows = !is_in_entries && self.gains_from_previews(fetched, kept);
+        let fetching = if counts_rows {
+            let has_lists = ranges.search.listed.len() == index.parts.len();
+            fetched * (COUNTED_ROW_COST + if has_lists { POSTING_COST } else { ENTRY_COST })
+        } else if previews_rows {
+            SEEK_COST + fetched * SKIPPED_ROW_COST + testing + fetch(fetched * kept)
+        } else {
+            let rows =
+                if is_in_entries { fetched * (CACHED_ROW_COST / 2.0 + prices.received_row()) } else { fetch(fetched) };
+            rows + testing - self.unparsed(fetched, kept)
         };
         let opening = if self.is_repeated() { BATCHED_KEY_COST } else { SEEK_COST };
         Some(Seek {
-            plan: plan_for_ranges((index.oid.to_u32(), index.variant)),
-            cost: opening + fetching + skipped * SKIPPED_ROW_COST + (fetched + skipped) * prices.test(self.conditions)
-                - self.unparsed(fetched, prices.share(&others)),
-            kept: prices.share(&others),
+            plan: SeekPlan { previews_rows, counts_rows, ..plan_for_ranges((index.oid.to_u32(), index.variant)) },
+            cost: opening + fetching + skipped * SKIPPED_ROW_COST,
+            kept,
             is_top_n: wanted.is_some(),
             lacks_files: index.was_declined_recently(),
             // A top-N scan that expects fewer rows than it wants should still get them with one request.
             fetched: fetched.max(wanted.map_or(1.0, |wanted| wanted - self.skipped_rows())),
         })
+    }
+
+    /// Whether the plan needs no value of the rows, and the ranges of an index stand for all conditions.
+    fn only_counts(&self, index: &ColdIndex, ranges: &Ranges<'a>) -> bool {
+        let rel = self.prices.rel;
+        !self.is_joined
+            && self.order.is_empty()
+            && rel.reltarget().exprs().is_empty()
+            && rel.baserestrictinfo().len() == self.conditions.len()
+            && index.computed.is_none()
+            && ranges.search.replaces(&index.parts, self.conditions)
+    }
+
+    /// Whether the scan should first fetch only the columns of its conditions, which keep a share of the rows.
+    fn gains_from_previews(&self, fetched: f64, kept: f64) -> bool {
+        let (root, rel, relid) = (self.prices.root, self.prices.rel, self.prices.relid());
+        if self.is_joined || kept > PREVIEWED_SHARE_MAX || fetched * (1.0 - kept) < SPARED_ROWS_MIN {
+            return false;
+        }
+        // Previews are tested in batches, so a condition must not fail for a row that a LIMIT would not have reached.
+        if root.levels().any(|level| level.tuple_fraction() > 0.0)
+            && self.conditions.iter().any(|it| it.leaks_columns())
+        {
+            return false;
+        }
+        let tested = comparisons::attributes(rel.builder().list(self.conditions.iter().copied()), relid);
+        let mut spared = comparisons::attributes(rel.reltarget().exprs(), relid);
+        spared.retain(|it| !tested.contains(it) && self.order.iter().all(|key| key.attribute != *it));
+        // Parsing would take most of a preview's time.
+        let is_plain = |attribute: &i16| {
+            self.prices.indexes.as_ref().and_then(|all| all.column(*attribute)).is_some_and(|it| !it.is_parsed())
+        };
+        // Zero stands for the whole row, and a statement that needs the `ctid` fetches whole rows again.
+        let is_wide = |first: &i16| {
+            spared.len() >= SPARED_COLUMNS_MIN || *first == 0 || rel.reltarget().width() >= SPARED_BYTES_MIN
+        };
+        tested.iter().all(is_plain) && spared.first().is_some_and(|first| *first >= 0 && is_wide(first))
     }
 
     /// Returns the number of rows that an OFFSET will discard, if the scan can leave out most of their columns.

@@ -10,7 +10,7 @@ use super::{
     key_batches::{KeyBatches, Row},
     named_rows,
     offset::Offset,
-    outer_rows,
+    outer_rows, parents,
     plan::Plan,
     requests::{self, Query, locks_found_row},
     sample,
@@ -110,6 +110,8 @@ pub struct ColdRows {
     pub deletes_all: Option<bool>,
     /// The number of rows that were deleted together with their files, and therefore not read.
     pub deleted_unread: u64,
+    /// The number of rows that an index has counted, and that the node has yet to return without any values.
+    pub counted: u64,
     /// The registered snapshot to read with if another writer has had the lock since the statement started. Row locks return
     /// the latest versions anyway, and no row of a cold partition can have come from its heap part.
     latest: Option<Snapshot<'static>>,
@@ -125,6 +127,7 @@ impl ColdRows {
     }
 
     pub fn rewind(&mut self) {
+        self.counted = 0;
         self.switch_to(Phase::Start);
     }
 
@@ -255,10 +258,10 @@ impl ColdRows {
         if plan.index.is_none() {
             serializable::read(table, None, snapshot);
         }
-        if self.is_excluded || !self.gate(node).is_open() {
+        // A remembered row makes the gate needless, which takes long to compile.
+        if self.is_excluded || (!plan.is_for_write && !self.gate(node).is_open()) {
             return Ok(Phase::Done);
         }
-        self.nested.sample = heap.child.and_then(sample::condition);
         let Some(lake) = Lake::of(table)? else { return Ok(Phase::Done) };
         // The lock of a write keeps the lake as it is, but a check with a newer snapshot may see more of it. A large
         // UPDATE gives its rows other positions.
@@ -267,10 +270,17 @@ impl ColdRows {
             && !xact::is_serializable()
             && !new_versions::exist(lake.delta);
         self.key = may_remember.then(|| heap.key(lake.own_changes())).flatten();
+        let recall = |id| match cold_row::is_visible(&lake, id, snapshot) {
+            true => Phase::Remembered(lake.table, id),
+            false => Phase::Done,
+        };
         if let Some(id) = self.key.as_deref().and_then(old_rows::by_key) {
-            let is_live = cold_row::is_visible(&lake, id, snapshot);
-            return Ok(if is_live { Phase::Remembered(lake.table, id) } else { Phase::Done });
+            return Ok(recall(id));
         }
+        if plan.is_for_write && !self.gate(node).is_open() {
+            return Ok(Phase::Done);
+        }
+        self.nested.sample = heap.child.and_then(sample::condition);
         if self.lacks_lock && !self.lock_late((node, plan), &lake)? {
             return Ok(Phase::Done);
         }
@@ -280,6 +290,21 @@ impl ColdRows {
             return Err(joint::serialization_failure("The statement found cold rows to change after it had started."));
         }
         self.prepare((node, plan), &lake)?;
+        // A row that was fetched ahead is tested with the statement's own snapshot.
+        let is_plain = self.batches.is_none() && self.latest.is_none();
+        if let Some((key, index)) = self.key.as_deref().zip(self.index.as_mut()).filter(|_| is_plain) {
+            parents::fetch_ahead((node, plan), (&mut index.reader, &index.search), lake.own_changes())?;
+            if let Some(id) = old_rows::by_key(key) {
+                return Ok(recall(id));
+            }
+        }
+        if let Some(index) = self.index.as_mut().filter(|_| self.nested.needs_only_values && self.batches.is_none())
+            && let Some(rows) = index.count()?
+        {
+            statistics::count(table, Counter::RowsFetched, rows as i64);
+            self.counted = rows;
+            return Ok(Phase::Done);
+        }
         // A large DELETE removes whole files, which it cannot do once it has returned rows.
         if let Some(index) = &mut self.index
             && index.start(node, self.batches.as_ref(), self.deletes_all.is_some())?

@@ -67,6 +67,9 @@ pub fn cold_rows((node, plan): (TableScan, &Plan), cold: &ColdRows, output: &Out
             out.number(c"Seeks", counts.seeks);
             out.number(c"Rows From Copies", counts.rows_from_copies);
             out.number(c"Rows From Pages", counts.rows_from_pages);
+            if counts.rows_counted > 0 {
+                out.number(c"Rows Counted", counts.rows_counted);
+            }
             out.number(c"Uncovered Files", counts.uncovered_files);
         }
     }

@@ -8,7 +8,7 @@ use std::{
     rc::Rc,
 };
 
-use coldfront_core::index::seek::{Range, Seek};
+use coldfront_core::index::seek::{Range, Seek, Task};
 use pgrx::pg_sys::{self, Datum};
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
     key_batches::KeyBatches,
     offset::{Offset, SKIPPED_ROWS_MIN},
     plan::{Plan, SeekPlan},
+    previews::Previews,
     table_scan::TableScan,
 };
 use crate::{
@@ -27,7 +28,7 @@ use crate::{
             bitmap::{Bitmap, Evaluation},
             ranges,
             reader::{Found, Reader, Rows},
-            search::{Operand, Search},
+            search::{Operand, Search, Test},
         },
         scan::{comparisons, sort_keys::Comparator},
     },
@@ -58,6 +59,8 @@ struct Prefetched {
     rows: Rc<Rows>,
     by_range: HashMap<(Vec<u8>, Vec<u8>), Found>,
     uses: usize,
+    /// The engine has found the ranges by following a column.
+    is_chain: bool,
 }
 
 /// The compiled operands of the index conditions, sorted by their expressions.
@@ -95,7 +98,7 @@ pub struct IndexRows {
     /// The conditions that all rows of the current scan are known to satisfy.
     pub proven: Vec<Tree<'static>>,
     planned: SeekPlan,
-    search: Search<'static>,
+    pub search: Search<'static>,
     /// The bitmap of the plan, with the number of rows beyond which it is not used.
     bitmap: Option<(Bitmap<'static>, u32)>,
     operands: Operands,
@@ -107,6 +110,9 @@ pub struct IndexRows {
     /// Set if rows may have to be sorted.
     sort: Option<Comparator>,
     filter: Option<EarlyFilter>,
+    previews: Option<Previews>,
+    /// The scan has no outputs, and its ranges stand for all its conditions.
+    may_count: bool,
     memory: Memory<'static>,
     prefetch_memory: Option<Memory<'static>>,
     prefetched: Prefetched,
@@ -155,10 +161,20 @@ impl IndexRows {
             } else {
                 Vec::new()
             };
-            if filters || may_sort {
-                reader.defer_parsing(&Vec::from_iter(plan.order.iter().map(|key| key.attribute).chain(tested.clone())));
+            let early = Vec::from_iter(plan.order.iter().map(|key| key.attribute).chain(tested.clone()));
+            let early_rows = if plan.first_batch > 0 { plan.first_batch as usize } else { usize::MAX };
+            // A writer may be promised all rows at once, and completing them can fail.
+            let has_previews = filters && planned.previews_rows && !plan.is_fetched_again && reader.can_resume();
+            if (filters || may_sort) && !has_previews {
+                reader.defer_parsing(&early);
             }
+            let own = node.plan_state().plan();
             Self {
+                previews: has_previews.then(|| Previews::new(parent, &early, early_rows)),
+                may_count: planned.counts_rows
+                    && own.targetlist().is_empty()
+                    && own.qual().len() == conditions.len()
+                    && search.replaces(&reader.index.parts, conditions),
                 filter: filters.then(|| EarlyFilter::new(node, conditions, tested)),
                 operands: Operands(operands),
                 reader,
@@ -170,7 +186,7 @@ impl IndexRows {
                 search,
                 bitmap,
                 direction,
-                early_rows: if plan.first_batch > 0 { plan.first_batch as usize } else { usize::MAX },
+                early_rows,
                 sort: may_sort.then(|| plan.comparator(node)),
                 memory: parent.child(c"coldfront index rows"),
                 prefetch_memory: None,
@@ -217,7 +233,33 @@ impl IndexRows {
         Ok(has_started)
     }
 
+    /// Takes the place of a scan whose rows need no values, and returns their number. Otherwise the scan has to start.
+    pub fn count(&mut self) -> Result<Option<u64>> {
+        if !self.may_count {
+            return Ok(None);
+        }
+        self.reset();
+        // SAFETY: no row of the last scan is used any more.
+        unsafe { self.memory.reset() };
+        let rows_max = POSITIONS_MAX.min(self.planned.rows_max.saturating_mul(POSITIONS_PER_ROW));
+        let count = self.memory.run(|| {
+            let (parts, values) = (&self.reader.index.parts, &|it: &Operand| self.operands.value(it));
+            // SAFETY: the search was matched to the index, and the values are those of its operands.
+            let exact = unsafe {
+                ranges::of(&self.search, parts, values).filter(|_| ranges::are_exact(&self.search, parts, values))
+            };
+            match exact {
+                None => Ok(None),
+                Some(ranges) if ranges.is_empty() => Ok(Some(0)),
+                Some(ranges) => self.reader.count(ranges, rows_max, self.scanned_us),
+            }
+        })?;
+        self.may_count = count.is_some();
+        Ok(count)
+    }
+
     fn reset(&mut self) {
+        self.previews.iter_mut().for_each(Previews::rewind);
         self.files_to_scan.clear();
         self.uncovered.clear();
         self.proven.clear();
@@ -277,8 +319,8 @@ impl IndexRows {
         if self.direction == Some(true) {
             ranges.reverse();
         }
-        let known = match (&ranges[..], batches) {
-            ([only], Some(batches)) => self.find_prefetched(node, only, batches)?,
+        let known = match &ranges[..] {
+            [only] if batches.is_some() || self.current.is_some() => self.find_prefetched(node, only, batches)?,
             _ => None,
         };
         (self.ranges, self.batch_rows) = (ranges.into(), self.planned.first_rows);
@@ -323,23 +365,43 @@ impl IndexRows {
     }
 
     /// A wrong guess of a later range costs only time, because rows are looked up by their range.
-    fn find_prefetched(&mut self, node: TableScan, range: &Range, batches: &KeyBatches) -> Result<Option<Found>> {
+    fn find_prefetched(
+        &mut self,
+        node: TableScan,
+        range: &Range,
+        batches: Option<&KeyBatches>,
+    ) -> Result<Option<Found>> {
         let key = (range.low.clone(), range.high.clone());
-        let was_in_vain = self.prefetched.by_range.len() > 2 && self.prefetched.uses == 1;
-        if !was_in_vain && !self.reader.index.was_declined_recently() && !self.prefetched.by_range.contains_key(&key) {
+        let was_in_vain = self.prefetched.by_range.len() > 2 && self.prefetched.uses == 1 && !self.prefetched.is_chain;
+        if !was_in_vain && !self.prefetched.by_range.contains_key(&key) && !self.reader.index.was_declined_recently() {
+            let chain = self.chain_to(range);
+            if chain.is_none() && batches.is_none() {
+                return Ok(None);
+            }
             self.prefetched = Prefetched::default();
             let memory = *self.prefetch_memory.get_or_insert_with(|| node.memory().child(c"coldfront prefetched rows"));
             // SAFETY: the last scan has ended, and the prefetched rows have just been discarded.
             unsafe { memory.reset() };
-            self.prefetched = memory.run(|| self.prefetch(batches))?;
+            self.prefetched = memory.run(|| self.prefetch(batches, chain))?;
         }
         Ok(self.prefetched.by_range.get(&key).cloned().inspect(|_| self.prefetched.uses += 1))
     }
 
-    fn prefetch(&mut self, batches: &KeyBatches) -> Result<Prefetched> {
+    /// If the last reply has supplied the key of a range, returns a request that follows such keys further. It goes twice as far
+    /// as the last one was useful.
+    fn chain_to(&self, range: &Range) -> Option<Seek> {
+        (matches!(self.search.listed[..], [Test::Equals(_)]) && self.search.bounds.is_empty()).then_some(())?;
+        let column = self.reader.link_to(self.current.as_ref()?, &range.low)?;
+        let steps = 2 * if self.prefetched.is_chain { self.prefetched.uses.min(RANGES_MAX) as u32 } else { 1 };
+        let request = self.request(vec![range.clone()], ROWS_MAX, self.planned.first_rows);
+        Some(Seek { task: Task::Follow { column, steps }, ..request })
+    }
+
+    /// Fetches the first rows for the next outer rows or, if those are not known, for a chain.
+    fn prefetch(&mut self, batches: Option<&KeyBatches>, chain: Option<Seek>) -> Result<Prefetched> {
         // SAFETY: the values of the outer rows have the types of their parameters.
         let ranges: Vec<_> = unsafe {
-            let upcoming = |it: &Operand<'static>| Some((it.value, batches.upcoming(it.value, RANGES_MAX)?));
+            let upcoming = |it: &Operand<'static>| Some((it.value, batches?.upcoming(it.value, RANGES_MAX)?));
             let lists: Vec<_> = self.search.operands().filter_map(upcoming).collect();
             let ranges_of = |row: usize| {
                 ranges::of(&self.search, &self.reader.index.parts, &|operand| {
@@ -350,13 +412,12 @@ impl IndexRows {
             let rows = lists.first().map_or(0, |(_, values)| values.len());
             (0..rows).filter_map(ranges_of).flatten().take(RANGES_MAX).collect()
         };
-        if ranges.is_empty() {
-            return Ok(Prefetched::default());
-        }
-        let mut request = self.request(ranges, ROWS_MAX, self.planned.first_rows);
+        let is_chain = ranges.is_empty();
+        let request = if is_chain { chain } else { Some(self.request(ranges, ROWS_MAX, self.planned.first_rows)) };
+        let Some(mut request) = request else { return Ok(Prefetched::default()) };
         let (rows, found) = self.reader.seek(&mut request)?.unwrap_or_default();
         let by_range = request.ranges.into_iter().map(|range| (range.low, range.high)).zip(found).collect();
-        Ok(Prefetched { rows: rows.into(), by_range, uses: 0 })
+        Ok(Prefetched { rows: rows.into(), by_range, uses: 0, is_chain })
     }
 
     /// Continues with what was found in the first ranges.
@@ -414,9 +475,10 @@ impl IndexRows {
         let ranges = self.ranges.iter().take_while(fits).cloned().collect();
         let rows_max = if only.is_some() { self.batch_rows } else { self.batch_rows.min(self.planned.rows_max) };
         let mut request = self.request(ranges, rows_max, u32::MAX);
-        let reply = self.memory.run(|| match only {
-            Some(attributes) => self.reader.seek_partial(&mut request, attributes),
-            None => self.reader.seek(&mut request),
+        let reply = self.memory.run(|| match (only, &self.previews) {
+            (Some(attributes), _) => self.reader.seek_partial(&mut request, attributes),
+            (None, Some(previews)) => self.reader.preview(&mut request, &previews.attributes),
+            (None, None) => self.reader.seek(&mut request),
         })?;
         if reply.is_none() && request.ranges.len() == self.ranges.len() {
             self.files_to_scan = std::mem::take(&mut self.reader.files_to_scan);
@@ -427,7 +489,11 @@ impl IndexRows {
     /// Stores the next row in one of the node's slots.
     pub fn next(&mut self, slot: Slot<'static>) -> Result<Step> {
         loop {
-            while let Some((rows, row)) = self.pending.pop_front() {
+            if let Some(id) = self.previews.as_mut().and_then(|previews| previews.next(&mut self.reader, slot)) {
+                self.returned.push(id);
+                return Ok(Step::Row(id));
+            }
+            while let Some((rows, row)) = self.pending.pop_front_if(|(rows, _)| !rows.is_preview) {
                 if self.repeated.contains(rows.id(row)) {
                     continue;
                 }
@@ -438,6 +504,12 @@ impl IndexRows {
                         let rows = self.current.insert(rows);
                         return Ok(Step::Row(self.memory.run(|| self.reader.store(rows, row, slot))));
                     }
+                }
+            }
+            if !self.pending.is_empty() {
+                match self.complete_previews()? {
+                    true => continue,
+                    false => return Ok(self.give_up()),
                 }
             }
             if self.ranges.is_empty() {
@@ -454,6 +526,24 @@ impl IndexRows {
         }
     }
 
+    /// Returns false if the engine declines.
+    fn complete_previews(&mut self) -> Result<bool> {
+        let (previews, filter) =
+            self.previews.as_mut().zip(self.filter.as_ref()).expect("the scan has asked for previews");
+        let passes = |rows: &Rows, row| {
+            let id = rows.id(row);
+            if self.repeated.contains(id) {
+                return false;
+            }
+            // SAFETY: the memory of the rows is reset only when none is pending.
+            let passes = unsafe { filter.passes(rows, row) };
+            self.returned.extend((!passes).then_some(id));
+            passes
+        };
+        // SAFETY: all completed rows have been returned, and the node is asking for the next one.
+        unsafe { previews.complete(&mut self.reader, &mut self.pending, passes) }
+    }
+
     fn give_up(&mut self) -> Step {
         let mut returned = RowSet::default();
         self.returned.iter().for_each(|id| _ = returned.insert(*id));
@@ -462,6 +552,7 @@ impl IndexRows {
     }
 
     pub fn close(self) {
+        self.previews.into_iter().for_each(Previews::close);
         for memory in self.prefetch_memory.into_iter().chain([self.memory]) {
             // SAFETY: the context was created for this value, and is deleted once.
             unsafe { pg_sys::MemoryContextDelete(memory.as_ptr()) };

@@ -60,6 +60,10 @@ pub struct SeekPlan {
     pub reads_ranges: bool,
     /// Other conditions will probably discard most of the rows.
     pub discards_rows: bool,
+    /// They discard so many that the scan first fetches only [their columns](super::previews).
+    pub previews_rows: bool,
+    /// The plan needs only the number of the rows in the ranges.
+    pub counts_rows: bool,
 }
 
 impl Plan {
