@@ -132,6 +132,7 @@ BEGIN
     PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(v_foreign);
     PERFORM coldfront._require_lake_owner(v_entry.iceberg_table);
     PERFORM coldfront._invalidate_rollups(v_entry.iceberg_table);
+    PERFORM coldfront._split_tombstones(v_delta);
     v_conflicts := coldfront._conflicts(v_foreign);
 
     -- Release 0.2.0 recorded some local files without the scheme that the manifest has.

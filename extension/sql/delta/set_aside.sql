@@ -10,6 +10,17 @@ CREATE OR REPLACE FUNCTION coldfront._heap_part_rows(p_table oid)
 CREATE OR REPLACE FUNCTION coldfront._remove_heap_part_rows(p_table oid, p_rows tid[]) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_remove_heap_part_rows_wrapper';
 
+-- Replaces each bitmap of deleted rows with a tombstone for each of them, which keeps the number that the row has in
+-- the bitmap. The caller has locked the table. See extension/src/delta/positions.rs.
+CREATE OR REPLACE FUNCTION coldfront._split_tombstones(p_delta regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._as_owner(p_delta, format(
+        'INSERT INTO %1$s (rowid, filename, file_row_number, key_hash) '
+        'SELECT rowid - (n::bigint << 40), filename, (~ file_row_number) / 64 * 64 + n, 0 '
+        'FROM %1$s, generate_series(0, 63) AS n WHERE file_row_number < 0 AND (key_hash >> n) & 1 = 1', p_delta));
+    SELECT coldfront._as_owner(p_delta, format('DELETE FROM %s WHERE file_row_number < 0', p_delta));
+$$;
+
 -- Pairs the tombstones of updated rows with their newest versions. Rows with the same identity are interchangeable.
 CREATE OR REPLACE FUNCTION coldfront._successors(p_table regclass, p_delta regclass)
     RETURNS TABLE (number bigint, at tid)
@@ -77,6 +88,7 @@ DECLARE
     v_numbers bigint[];
     v_rows    tid[];
 BEGIN
+    PERFORM coldfront._split_tombstones(p_delta);
     SELECT * INTO v_first, v_numbers
       FROM coldfront._read_as_owner(ARRAY[p_delta], format(
                'SELECT min(successor) FILTER (WHERE filename IS NULL AND file_row_number >= $1), '

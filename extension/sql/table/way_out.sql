@@ -110,7 +110,9 @@ BEGIN
         RAISE WARNING 'coldfront: moved % undrained rows of % to %', cardinality(v_rows), v_view, v_aside
             USING HINT = 'Copy the rows that are still wanted, then drop that table.';
     END IF;
-    v_stubs := coldfront._as_owner(v_delta, format('DELETE FROM %s', v_delta));
+    PERFORM coldfront._split_tombstones(v_delta);
+    v_stubs := coldfront._as_owner(v_delta, format('DELETE FROM %s WHERE rowid <> 0', v_delta));
+    PERFORM coldfront._as_owner(v_delta, format('DELETE FROM %s', v_delta));
     IF v_stubs > 0 THEN
         RAISE WARNING 'coldfront: the Iceberg table of % still has % rows that were updated or deleted', v_view, v_stubs
             USING DETAIL = 'Those changes had not been drained.';

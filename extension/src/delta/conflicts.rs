@@ -8,7 +8,7 @@ use roaring::RoaringTreemap;
 
 use super::{
     bulk::write_list,
-    layout::{self, INDEX_COLUMNS, OWN_COLUMNS},
+    layout::{self, FILE, INDEX_COLUMNS, NUMBER, OWN_COLUMNS, POSITION},
     stand_ins,
 };
 use crate::{
@@ -42,20 +42,29 @@ pub fn find(
     let (mut sent, has_staged) = (RoaringTreemap::new(), write_list::rows(delta) > 0);
     let mut changes = {
         let delta = OpenRel::table(delta, pg_sys::AccessShareLock);
-        let mut changes = RowBatches::new(targets(delta.get(), |attribute| attribute as usize <= OWN_COLUMNS)?, false);
+        let targets = targets(delta.get(), |attribute| attribute as usize <= OWN_COLUMNS)?;
+        let is_bigint = |at: usize| delta.get().descriptor().attribute(at).atttypid == pg_sys::INT8OID;
+        assert!(is_bigint(NUMBER) && is_bigint(POSITION), "a delta keeps the types of its columns");
+        let mut changes = RowBatches::new(targets, false);
         let mut scan = HeapScan::untracked(delta.get(), snapshot);
         while let Some(slot) = scan.next() {
             interrupts::serve();
             slot.deform_all();
-            let number = layout::number(slot).unsigned_abs();
-            if !layout::is_change(slot) || verified.contains(number) {
+            if !layout::is_change(slot) {
                 continue;
             }
-            let is_own_row = (has_staged && write_list::is_staged(layout::replaced_row(slot)?))
-                || (stand_ins::exist() && stand_ins::include(layout::replaced_row(slot)?));
-            if !is_own_row {
-                changes.add(slot)?;
-                sent.insert(number);
+            let (positions, file) = (layout::positions(slot), changes.targets()[FILE].value_in(slot));
+            for position in positions.iter() {
+                let number = positions.number_at(position, layout::number(slot));
+                let is_skipped = verified.contains(number.unsigned_abs())
+                    || (has_staged && write_list::is_staged(layout::row_at(slot, position)?))
+                    || (stand_ins::exist() && stand_ins::include(layout::row_at(slot, position)?));
+                if !is_skipped {
+                    let values = [Some(number.into()), file, Some(position.into())];
+                    // SAFETY: the target has checked the type of the file, and the others are bigints, like their targets.
+                    unsafe { changes.add_values(|attribute| values[attribute as usize - 1]) }?;
+                    sent.insert(number.unsigned_abs());
+                }
             }
         }
         changes

@@ -10,8 +10,6 @@
 //!
 //! Before it commits, the drain compares the rows that PostgreSQL has deleted with those that the new snapshot lists.
 
-use std::collections::HashSet;
-
 use coldfront_core::{
     commit::Running,
     frame::{Kind, Scope},
@@ -32,10 +30,9 @@ use super::{
 };
 use crate::{
     catalog::{lake, registry, row_cutoff::RowCutoff, table::Table},
-    convert::target::targets,
     engine::{
         client::{Interrupts, decode},
-        row_batches::RowBatches,
+        row_set::RowSet,
         session,
         transaction::{Drain, Write},
         write,
@@ -245,7 +242,6 @@ fn move_rows(
     let hot_tier = table.filter(|_| heap_part::undrained(delta).is_none());
     let hot_tier = hot_tier.map(|table| OpenRel::table(table, pg_sys::RowExclusiveLock));
     let delta = OpenRel::table(delta, pg_sys::RowExclusiveLock);
-    let mut gone = RowBatches::new(targets(delta.get(), layout::is_identity)?, false);
     let snapshot = RegisteredSnapshot::latest();
     let (running, mut versions) = (xact::running(snapshot.get()), Moved::default());
     let (mut removed, mut sender) = match (table, &hot_tier) {
@@ -257,17 +253,16 @@ fn move_rows(
         (None, None) => (0, None),
     };
     let mut scan = HeapScan::begin(delta.get(), snapshot.get());
-    let (mut tombstones, mut replaced, mut updated, mut files) = (0, 0, Vec::new(), HashSet::new());
+    let (mut tombstones, mut replaced, mut updated, mut gone) = (0, 0, Vec::new(), RowSet::default());
     while let Some(slot) = scan.next() {
         interrupts::serve();
         slot.deform_all();
         if layout::is_change(slot) {
-            gone.add(slot)?;
-            replaced += 1;
-            files.insert(layout::with_location(slot, |file, _| file.to_owned()));
+            layout::add_rows(slot, &mut gone)?;
+            replaced += layout::count(slot, false);
             updated.extend(hot_tier.as_ref().and_then(|_| layout::successor(slot)));
         }
-        tombstones += u64::from(layout::counts(slot, true));
+        tombstones += layout::count(slot, true);
         delta.get().delete_row(slot.tid());
     }
     drop(scan);
@@ -281,8 +276,8 @@ fn move_rows(
     // None of these is needed during the wait for the engine.
     drop((hot_tier, snapshot, delta));
     let mut actions = Vec::from_iter(sender.map_or(Ok(None), |mut sender| sender.end_input())?);
-    actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
-    let (moved, changed_files) = (removed + tombstones, files.len() as u64);
+    actions.extend(gone.send()?.map(|input| Action::Delete(RowIds::Input(input))));
+    let (moved, changed_files) = (removed + tombstones, gone.files().count() as u64);
     Ok(Sent { moved, removed, replaced, changed_files, actions, running, versions })
 }
 

@@ -2,12 +2,13 @@
 
 use pgrx::{itemptr::item_pointer_get_both, pg_sys};
 
+use super::positions::Positions;
 use crate::{
-    engine::rowid,
+    engine::{row_set::RowSet, rowid},
     error::{Error, Result},
     pg::{
         catalog,
-        handles::{Descriptor, Rel, Slot},
+        handles::{Descriptor, Rel, Slot, Tuple},
         io, types,
     },
 };
@@ -93,12 +94,27 @@ pub fn is_change(slot: Slot<'_>) -> bool {
     slot.value(FILE).is_some() && number(slot) != 0
 }
 
-/// Whether a delta row counts as an undrained row. An update of a real table counts once, for its row in the heap part.
-pub fn counts(slot: Slot<'_>, counts_heap_part: bool) -> bool {
-    is_change(slot) && !(counts_heap_part && successor(slot).is_some())
+/// Returns for how many undrained rows a delta row counts. An update of a real table counts once, for its row in the heap part.
+pub fn count(slot: Slot<'_>, counts_heap_part: bool) -> u64 {
+    if is_change(slot) && !(counts_heap_part && successor(slot).is_some()) { positions(slot).len() } else { 0 }
 }
 
-/// Passes the file and the position to which a delta row refers to `read`.
+/// Returns the positions to which a delta row refers in its file.
+pub(super) fn positions(slot: Slot<'_>) -> Positions {
+    let column = |at| slot.value(at).map(|value| value.value() as i64);
+    Positions::decode(column(POSITION), || column(KEY_HASH))
+}
+
+/// Like [`positions`], for a row that a search has found.
+pub(super) fn positions_of(tuple: Tuple<'_>) -> Positions {
+    Positions::decode(tuple.number(attribute(POSITION)), || tuple.number(attribute(KEY_HASH)))
+}
+
+pub(super) fn is_bitmap(tuple: Tuple<'_>) -> bool {
+    tuple.number(attribute(POSITION)).is_some_and(i64::is_negative)
+}
+
+/// Passes the file and the stored position of a delta row to `read`.
 pub fn with_location<T>(slot: Slot<'_>, read: impl FnOnce(&str, i64) -> T) -> T {
     let (position, file) = slot.value(POSITION).zip(slot.value(FILE)).expect("the delta row refers to a file");
     assert_eq!(slot.descriptor().attribute(FILE).atttypid, pg_sys::TEXTOID);
@@ -106,9 +122,15 @@ pub fn with_location<T>(slot: Slot<'_>, read: impl FnOnce(&str, i64) -> T) -> T 
     unsafe { io::with_text(file, |file| read(file, position.value() as i64)) }
 }
 
-/// Returns the ID of the row in a data file that a delta row replaces.
-pub fn replaced_row(slot: Slot<'_>) -> Result<u64> {
-    with_location(slot, rowid::of_file)
+/// Returns the ID of the row at a position in the file to which a delta row refers.
+pub(super) fn row_at(slot: Slot<'_>, position: i64) -> Result<u64> {
+    with_location(slot, |file, _| rowid::of_file(file, position))
+}
+
+/// Adds the rows in a data file to which a delta row refers.
+pub(super) fn add_rows(slot: Slot<'_>, rows: &mut RowSet) -> Result<()> {
+    let file = with_location(slot, |file, _| rowid::number_of(file))?;
+    positions(slot).iter().try_for_each(|position| rowid::pack(file, position).map(|id| _ = rows.insert(id)))
 }
 
 /// Returns the later version that a stub's row has in the same table.
@@ -119,9 +141,4 @@ pub fn successor(slot: Slot<'_>) -> Option<pg_sys::ItemPointerData> {
 /// Whether a successor is not the mark of a move to another partition.
 pub(super) fn is_in_table(successor: pg_sys::ItemPointerData) -> bool {
     item_pointer_get_both(successor).0 != pg_sys::InvalidBlockNumber
-}
-
-/// Whether a one-based attribute number of a delta is that of the file or position column.
-pub fn is_identity(attribute: i32) -> bool {
-    [FILE, POSITION].contains(&(attribute as usize - 1))
 }

@@ -7,8 +7,7 @@ use pgrx::pg_sys;
 use super::{
     bulk::View,
     heap_part,
-    layout::{self, is_identity},
-    search::may_have_changes,
+    search::{may_have_changes, replaced_rows_in},
     stand_ins,
 };
 use crate::{
@@ -21,8 +20,6 @@ use crate::{
     pg::{
         catalog,
         handles::{OpenRel, Rel, Snapshot},
-        interrupts,
-        scans::HeapScan,
     },
 };
 
@@ -68,17 +65,7 @@ impl Overlay {
     }
 
     fn read(delta: Rel<'_>, snapshot: Snapshot<'_>, view: &View, with_rows: bool) -> Result<Self> {
-        let mut deletes = RowBatches::new(targets(delta, is_identity)?, false);
-        let mut scan = HeapScan::untracked(delta, snapshot);
-        while let Some(slot) = scan.next() {
-            interrupts::serve();
-            slot.deform_all();
-            if layout::is_change(slot) {
-                deletes.add(slot)?;
-            }
-        }
-        drop(scan);
-        let deletes = Vec::from_iter(deletes.finish()?);
+        let deletes = Vec::from_iter(replaced_rows_in(delta.oid(), snapshot)?.send()?);
         let table = with_rows.then(|| heap_part::undrained(delta.oid())).flatten();
         let rows = match table.filter(|table| !heap_part::is_dumping(*table)) {
             Some(table) => Self::send_rows(OpenRel::table(table, pg_sys::AccessShareLock).get(), snapshot, view)?,

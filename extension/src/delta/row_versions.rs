@@ -17,7 +17,7 @@ use crate::{
         handles::{Field, Rel, Slot, Snapshot, Tuple},
         index, inval,
         scans::{Key, KeyScan},
-        xact,
+        sequence, xact,
     },
 };
 
@@ -176,9 +176,12 @@ pub fn have_gaps(table: pg_sys::Oid, earlier: Snapshot<'_>, later: Snapshot<'_>)
 }
 
 /// Counts a bulk write that has updated or deleted cold rows without leaving stubs in a delta. A delta has no entries, so its
-/// number is free for that.
-pub fn note_bulk_change(delta: pg_sys::Oid) {
+/// number is free for that. The number of its sequence counts those that have deleted rows.
+pub fn note_bulk_change(delta: pg_sys::Oid, deletes: bool) {
     Moved::default().record(delta);
+    if deletes && let Some(sequence) = sequence::owned_by(delta) {
+        Moved::default().record(sequence);
+    }
 }
 
 /// Makes all rows of a table count as written by this transaction, which brings back files of older ones. A foreign table
@@ -196,6 +199,10 @@ pub fn last_rollback(foreign_table: pg_sys::Oid) -> Option<u64> {
 
 pub fn has_bulk_changes(delta: pg_sys::Oid, earlier: Snapshot<'_>, later: Snapshot<'_>) -> bool {
     growth(delta, earlier, later) > 0
+}
+
+pub fn has_bulk_deletions(delta: pg_sys::Oid, earlier: Snapshot<'_>, later: Snapshot<'_>) -> bool {
+    sequence::owned_by(delta).is_some_and(|sequence| growth(sequence, earlier, later) > 0)
 }
 
 /// Returns the moves that the active snapshot sees, if there are any.

@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use super::{
     heap_part,
-    layout::{FILE, INDEX_COLUMNS, counts, is_change, replaced_row},
+    layout::{FILE, INDEX_COLUMNS, add_rows, count, is_change},
 };
 use crate::{
     engine::{row_set::RowSet, transaction::Amount},
@@ -12,7 +12,7 @@ use crate::{
     pg::{
         catalog,
         handles::{OpenRel, RegisteredSnapshot, Rel, Slot, Snapshot},
-        index, locks,
+        index, interrupts, locks,
         scans::HeapScan,
     },
 };
@@ -43,14 +43,14 @@ pub fn replaced_rows_in(delta: pg_sys::Oid, snapshot: Snapshot<'_>) -> Result<Ro
 }
 
 fn rows_in(delta: pg_sys::Oid, snapshot: Snapshot<'_>, is_wanted: impl Fn(Slot<'_>) -> bool) -> Result<RowSet> {
-    let (mut rows, mut outcome) = (RowSet::default(), Ok(true));
+    let (mut rows, mut outcome) = (RowSet::default(), Ok(()));
     search_in(delta, snapshot, |slot| {
         if is_wanted(slot) {
-            outcome = replaced_row(slot).map(|id| rows.insert(id));
+            outcome = add_rows(slot, &mut rows);
         }
         outcome.is_err()
     });
-    outcome.map(|_| rows)
+    outcome.map(|()| rows)
 }
 
 /// Returns the current number and size of a delta's rows.
@@ -59,9 +59,9 @@ pub fn amount(delta: pg_sys::Oid) -> Amount {
     let heap_part = heap_part::awaiting_drain(delta);
     for relation in heap_part.into_iter().chain([delta]) {
         has(relation, |slot| {
-            if relation != delta || counts(slot, heap_part.is_some()) {
-                let bytes = slot.header().bytes.into();
-                found.add(Amount { rows: 1, bytes });
+            let rows = if relation == delta { count(slot, heap_part.is_some()) } else { 1 };
+            if rows > 0 {
+                found.add(Amount { rows, bytes: slot.header().bytes.into() });
             }
             false
         });
@@ -80,6 +80,7 @@ pub(super) fn search_in(delta: pg_sys::Oid, snapshot: Snapshot<'_>, mut matches:
     let delta = OpenRel::table(delta, pg_sys::AccessShareLock);
     let mut scan = HeapScan::untracked(delta.get(), snapshot);
     while let Some(slot) = scan.next() {
+        interrupts::serve();
         slot.deform_all();
         if matches(slot) {
             return true;

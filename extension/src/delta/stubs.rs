@@ -14,7 +14,7 @@
 //! A deletion shares its lock with nobody, so a row without a stub gets its tombstone at once. Other transactions wait for
 //! the one that is inserting it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use pgrx::{itemptr::item_pointer_get_both, pg_sys};
 
@@ -22,15 +22,17 @@ use super::{
     bulk::{lock_bitmaps, write_list},
     file_lock::FileLock,
     layout::{
-        COLUMNS, FILE, INDEX_COLUMNS, KEY_HASH, NUMBER, POSITION, SUCCESSOR, attribute, is_in_table, timeline_bits,
+        COLUMNS, FILE, INDEX_COLUMNS, KEY_HASH, NUMBER, POSITION, SUCCESSOR, attribute, is_bitmap, is_in_table,
+        timeline_bits,
     },
+    positions::Positions,
     row_identity::Identity,
     search,
     successors::{self, Group, HeapRow, Link},
     tombstones,
 };
 use crate::{
-    engine::{rowid, session},
+    engine::{row_set, rowid, session},
     error::OrRaise,
     pg::{
         catalog,
@@ -44,6 +46,9 @@ use crate::{
 
 /// The columns of the indexes. A stub can be found once it has the second entry.
 const INDEXES: [&[usize]; 2] = [&[KEY_HASH], &INDEX_COLUMNS];
+
+/// Stands for the identity of a row that was deleted without being read.
+pub const UNKNOWN_IDENTITY: i64 = 0;
 
 /// The TID and the identity of a row's newest version.
 pub type Successor = (pg_sys::ItemPointerData, i64);
@@ -72,7 +77,8 @@ impl Stub {
             own_command: xact::is_own(header.xmin)
                 .then(|| unsafe { pg_sys::HeapTupleHeaderGetCmin((*tuple.as_ptr()).t_data) }),
         });
-        let (hash, is_multi) = (tuple.number(attribute(KEY_HASH)).unwrap_or(0), header.has(pg_sys::HEAP_XMAX_IS_MULTI));
+        let hash = tuple.number(attribute(KEY_HASH)).filter(|_| !is_bitmap(tuple)).unwrap_or(0);
+        let is_multi = header.has(pg_sys::HEAP_XMAX_IS_MULTI);
         Self { at: tuple.tid(), hash, xmax: header.xmax, is_multi, tombstone }
     }
 
@@ -195,11 +201,11 @@ impl Stubs<'_> {
         wait: pg_sys::LockWaitPolicy::Type,
     ) -> Lock {
         // A bulk write cannot lock a row that has a stub, so its bit has to be checked only once.
-        let mut is_checked = false;
+        let (mut is_checked, mut created) = (false, None);
         loop {
             interrupts::serve();
-            let holder = match self.newest(id) {
-                None => self.create(id, key_hash, mode),
+            let holder = match created.take().or_else(|| self.newest(id)) {
+                None => self.create(id, key_hash, mode).map(|stub| created = stub).err(),
                 Some(Stub { tombstone: Some(tombstone), .. }) => {
                     return Lock::Changed(self.first_change(id, tombstone));
                 }
@@ -277,28 +283,35 @@ impl Stubs<'_> {
         self.0.lock_tuple(at, xact::LAST_COMMAND, mode, wait, true)
     }
 
-    /// Inserts the stub of a row, unless another transaction has just done so. Returns the transaction that has a
-    /// conflicting lock without a stub, if any. The row then gets none.
-    fn create(&self, id: u64, key_hash: i64, mode: pg_sys::LockTupleMode::Type) -> Option<pg_sys::TransactionId> {
+    /// Inserts and returns the stub of a row, unless another transaction has just done so. Fails with the transaction that
+    /// has a conflicting lock without a stub, if any. The row then gets none.
+    fn create(
+        &self,
+        id: u64,
+        key_hash: i64,
+        mode: pg_sys::LockTupleMode::Type,
+    ) -> Result<Option<Stub>, pg_sys::TransactionId> {
         let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
         let lock = FileLock::new(self.0, &file, position);
         lock.acquire_unchecked();
         // A bulk write may move its rows to the delta before it commits, so its locks are checked first.
         let holder = lock.bulk_holder().filter(|holder| holder.conflicts_with(mode)).map(|holder| holder.xid);
         let writer = holder.or_else(|| lock.delta_writer());
-        if writer.is_none() {
+        let created = writer.is_none().then(|| {
             let location = Location::new(&file, position);
             let fields = location.stub(key_hash);
             // A rollback of this transaction's drain would bring back an earlier stub. Nobody else can lock rows now.
             let has_drained =
                 session::with(|s| s.txn.drains().iter().any(|drain| drain.relation == self.0.oid().to_u32()));
-            self.add_index_entries(match has_drained {
+            let stored = match has_drained {
                 true => self.0.insert_tuple(&fields, pg_sys::FirstCommandId, 0),
                 false => internals::insert_frozen(self.0, &fields),
-            });
-        }
+            };
+            self.add_index_entries(stored);
+            Stub::read(stored)
+        });
         lock.release();
-        writer.filter(|xid| *xid != pg_sys::InvalidTransactionId)
+        writer.filter(|xid| *xid != pg_sys::InvalidTransactionId).map_or(Ok(created), Err)
     }
 
     /// Deletes a row with this identity, unless it has a stub or a lock. That takes three WAL records instead of seven.
@@ -319,6 +332,15 @@ impl Stubs<'_> {
     /// Inserts the tombstone of a row that a bulk write has locked, and that therefore has no stub.
     pub(super) fn add_tombstone(&self, id: u64, successor: Option<Successor>, command: u32) {
         self.insert_tombstone(Location::of(id), self.next_number(), successor, command);
+    }
+
+    /// Like [`Self::add_tombstone`], for the deletion of rows that fit [one bitmap](super::positions).
+    pub(super) fn add_bitmap(&self, ids: &[u64], command: u32) {
+        let (position, bits) = Positions::of(ids.iter().map(|id| row_set::split(*id).1.into())).encode();
+        let location = Location { position, ..Location::of(ids[0]) };
+        let mut fields = location.stub(bits);
+        fields[NUMBER] = Field::number(self.next_number());
+        self.add_index_entries(self.0.insert_tuple(&fields, command, 0));
     }
 
     /// Like [`Self::add_tombstone`], for an update that keeps the keys. Other transactions may hold FOR KEY SHARE locks on the
@@ -471,6 +493,7 @@ impl Stubs<'_> {
 
     /// Returns the identities of the cold rows that committed transactions have changed since a snapshot, and whether a change
     /// has removed the identity. Drained changes count too, because the snapshot keeps their stubs from being vacuumed.
+    /// The deletions of a bulk write count as removals of [`UNKNOWN_IDENTITY`].
     pub fn changes_since(&self, snapshot: Snapshot<'_>) -> HashMap<i64, bool> {
         let (mut replaced, mut missed) = (Vec::new(), HashMap::new());
         // SAFETY: this is asked only of a transaction that the snapshot misses, which is still in the commit log.
@@ -489,7 +512,10 @@ impl Stubs<'_> {
                 replaced.extend((tombstone.successor.is_none() && stub.hash != 0).then_some((stub.hash, at)));
             }
         }
-        let mut changes = HashMap::new();
+        let (mut changes, named) = (HashMap::new(), replaced.iter().map(|(_, next)| *next).collect::<HashSet<_>>());
+        if missed.iter().any(|(at, after)| after.is_none() && !named.contains(at)) {
+            changes.insert(UNKNOWN_IDENTITY, true);
+        }
         for (before, next) in replaced {
             if let Some(after) = missed.get(&next) {
                 *changes.entry(before).or_default() |= *after != Some(before);

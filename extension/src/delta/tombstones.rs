@@ -1,12 +1,13 @@
 //! Checks, row by row, whether a snapshot sees a row in a data file as updated or deleted. A scan that fetches row
 //! positions uses this to avoid sending every tombstone to the engine when it needs only a few rows.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{cell::RefCell, collections::BTreeMap, ops::RangeInclusive};
 
 use pgrx::pg_sys;
 
 use super::{
-    layout::{FILE, INDEX_COLUMNS, NUMBER, POSITION, attribute},
+    layout::{FILE, INDEX_COLUMNS, NUMBER, POSITION, attribute, positions_of},
+    positions::bitmaps_for,
     search,
 };
 use crate::{
@@ -69,17 +70,21 @@ impl Lookups {
         self.windows.get(&window).is_some_and(|searches| *searches > SEARCHES_PER_WINDOW)
     }
 
+    fn read_all(&mut self, snapshot: Snapshot<'_>) -> Result<()> {
+        self.found = match self.wanted {
+            Wanted::Tombstones => search::replaced_rows_in(self.delta, snapshot),
+            Wanted::Stubs => search::claimed_rows(self.delta, snapshot),
+        }?;
+        self.is_complete = true;
+        Ok(())
+    }
+
     fn read(&mut self, id: u64, snapshot: Snapshot<'_>) -> Result<()> {
         let opened = OpenRel::table(self.delta, pg_sys::AccessShareLock);
         let (delta, paid_pages) = (opened.get(), self.searches / SEARCHES_PER_PAGE);
         let is_paid = paid_pages > 0 && paid_pages > *self.pages.get_or_insert_with(|| delta.blocks());
         let Some(index) = index::valid_unique(delta, &INDEX_COLUMNS).filter(|_| !is_paid) else {
-            self.found = match self.wanted {
-                Wanted::Tombstones => search::replaced_rows_in(self.delta, snapshot),
-                Wanted::Stubs => search::claimed_rows(self.delta, snapshot),
-            }?;
-            self.is_complete = true;
-            return Ok(());
+            return self.read_all(snapshot);
         };
         let window = id / WINDOW_ROWS;
         let is_adjacent = self.has_read(window.wrapping_sub(1)) || self.has_read(window + 1);
@@ -87,21 +92,22 @@ impl Lookups {
         *searches = if is_adjacent { u8::MAX } else { *searches + 1 };
         let (first, rows) = if *searches > SEARCHES_PER_WINDOW { (window * WINDOW_ROWS, WINDOW_ROWS) } else { (id, 1) };
         rowid::resolve(first, |file, start| {
-            let low = Key::bigint_at_least(attribute(POSITION), start);
-            let high = Key::bigint_at_most(attribute(POSITION), start + rows as i64 - 1);
-            let (exact, name) = (Key::bigint(attribute(POSITION), start), Key::text(attribute(FILE), file));
-            // Without a skip scan, the index reads the entries of all files in a window. A key for the file would hide that cost.
-            let keys = if rows == 1 { [exact, name] } else { [low, high] };
-            let (mut scan, mut entries) = (KeyScan::untracked(delta, Some(index), snapshot, &keys), 0);
-            while let Some(row) = scan.next() {
-                entries += 1;
-                let is_in_file = row.bytes(attribute(FILE)) == Some(file.as_bytes());
-                if is_in_file && (self.wanted == Wanted::Stubs || is_tombstone(row)) {
-                    let position = row.number(attribute(POSITION)).expect("the index has found the position");
-                    self.found.insert(first + (position - start) as u64);
+            let wanted = start..=start + rows as i64 - 1;
+            let (ranges, mut entries) = ([bitmaps_for(&wanted), wanted], 0);
+            for stored in &ranges {
+                // Without a skip scan, the index reads the entries of all files in a range. A key for the file would hide that cost.
+                let mut scan = scan(delta, Some(index), snapshot, stored, (rows == 1).then_some(file));
+                while let Some(row) = scan.next() {
+                    entries += 1;
+                    let is_in_file = row.bytes(attribute(FILE)) == Some(file.as_bytes());
+                    if is_in_file && (self.wanted == Wanted::Stubs || is_tombstone(row)) {
+                        for position in positions_of(row).iter() {
+                            self.found.insert(first.strict_add_signed(position - start));
+                        }
+                    }
                 }
             }
-            self.searches = self.searches.saturating_add(1 + entries / ENTRIES_PER_SEARCH);
+            self.searches = self.searches.saturating_add(ranges.len() as u32 + entries / ENTRIES_PER_SEARCH);
         });
         Ok(())
     }
@@ -113,6 +119,7 @@ pub struct Tombstones {
     snapshot: Snapshot<'static>,
     /// The delta refers to no row in a data file, so lookups can be skipped.
     is_empty: bool,
+    hides_lookups: bool,
     lookups: RefCell<Lookups>,
 }
 
@@ -125,7 +132,7 @@ impl Tombstones {
             (Rel::new(pg_sys::table_open(delta, pg_sys::AccessShareLock as i32)), Snapshot::new(snapshot.as_ptr()))
         };
         let lookups = RefCell::new(Lookups::new(delta.oid(), Wanted::Tombstones));
-        Self { delta, snapshot, is_empty: !search::may_have_changes(delta), lookups }
+        Self { delta, snapshot, is_empty: !search::may_have_changes(delta), hides_lookups: false, lookups }
     }
 
     /// Makes [`Self::has`] return false for all rows.
@@ -136,6 +143,21 @@ impl Tombstones {
     pub fn close(self) {
         // SAFETY: `open` opened the relation. The lock is held until the transaction ends.
         unsafe { pg_sys::table_close(self.delta.as_ptr(), pg_sys::NoLock as i32) };
+    }
+
+    /// Makes [`Self::prepare`] read the whole delta. The statistics of its searches would otherwise depend on the rows that are
+    /// looked up, including those that the user must not see.
+    pub fn hide_lookups(&mut self) {
+        self.hides_lookups = true;
+    }
+
+    /// Must be called before the scan asks for a row, whether or not it gets one.
+    pub fn prepare(&self) {
+        let mut lookups = self.lookups.borrow_mut();
+        if self.hides_lookups && !self.is_empty && !lookups.is_complete {
+            // SAFETY: the rows that are found are in Rust's memory.
+            unsafe { in_temporary_context(|| lookups.read_all(self.snapshot)) }.or_raise();
+        }
     }
 
     /// Whether the delta updates or deletes this row.
@@ -177,16 +199,38 @@ pub fn find<T>(
     position: i64,
     read: impl Fn(Tuple<'_>) -> T,
 ) -> Option<T> {
-    let keys = [Key::bigint(attribute(POSITION), position), Key::text(attribute(FILE), file)];
-    let mut scan = KeyScan::untracked(delta, index, snapshot, &keys);
-    // A stub is visible at once, so a snapshot that misses a drain sees both a drained stub and a later one.
-    let may_see_several = snapshot.is_mvcc();
+    // A stub is visible at once, so a snapshot that misses a drain sees both a drained stub and a later one, or a bitmap.
+    let (may_see_several, wanted) = (snapshot.is_mvcc(), position..=position);
     let mut found = None;
-    while let Some(row) = scan.next() {
-        found = Some(read(row));
-        if !may_see_several || is_tombstone(row) {
-            break;
+    for stored in [wanted.clone(), bitmaps_for(&wanted)] {
+        let mut scan = scan(delta, index, snapshot, &stored, Some(file));
+        while let Some(row) = scan.next() {
+            if positions_of(row).contains(position) {
+                found = Some(read(row));
+                if !may_see_several || is_tombstone(row) {
+                    return found;
+                }
+            }
         }
     }
     found
+}
+
+/// Begins a search for the delta rows with these stored positions, in one file or in all.
+fn scan<'a>(
+    delta: Rel<'a>,
+    index: Option<pg_sys::Oid>,
+    snapshot: Snapshot<'a>,
+    stored: &RangeInclusive<i64>,
+    file: Option<&str>,
+) -> KeyScan<'a> {
+    let (position, (low, high)) = (attribute(POSITION), (*stored.start(), *stored.end()));
+    let (low, high, exact) =
+        (Key::bigint_at_least(position, low), Key::bigint_at_most(position, high), Key::bigint(position, low));
+    let begin = |keys: &[Key]| KeyScan::untracked(delta, index, snapshot, keys);
+    match file.map(|file| Key::text(attribute(FILE), file)) {
+        Some(file) if stored.start() == stored.end() => begin(&[exact, file]),
+        Some(file) => begin(&[low, high, file]),
+        None => begin(&[low, high]),
+    }
 }

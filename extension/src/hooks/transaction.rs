@@ -81,6 +81,7 @@ fn settle_real_tables() {
 fn pre_commit() -> Result<()> {
     bulk::commit(|| {
         delta::drain_after_ddl().and_then(|()| delta::drain_shared())?;
+        bulk::consumers::refuse_raw_writes()?;
         delta::drain::copy_on_write()?;
         table::indexes::upkeep::preparation::before_commit();
         commit_wait::before_commit();
@@ -113,6 +114,7 @@ fn end(committed: bool) {
         rights::forget_from(0);
     }
     bulk::forget_from(0);
+    bulk::lock_bitmaps::end_transaction();
     verification::forget_from(0);
     table::end_transaction();
     indexes::end_transaction(committed);

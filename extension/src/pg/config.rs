@@ -216,3 +216,7 @@ pub fn checks_function_bodies() -> bool {
     // SAFETY: only the process's single thread accesses this variable.
     unsafe { pg_sys::check_function_bodies }
 }
+
+pub fn allows_prepared_transactions() -> bool {
+    number_of_other(c"max_prepared_transactions") != Some(0)
+}

@@ -46,7 +46,7 @@ pub fn directly(
     stage: impl FnOnce(&TableRef, u64, Vec<Rule>, u64) -> Result<Option<u64>>,
 ) -> Result<Option<u64>> {
     // The backend has no copy of the rows, which PREPARE TRANSACTION and DDL above READ COMMITTED would need.
-    if xact::uses_transaction_snapshot() || config::number_of_other(c"max_prepared_transactions") != Some(0) {
+    if xact::uses_transaction_snapshot() || config::allows_prepared_transactions() {
         return Ok(None);
     }
     let Some(rules) = (real_tables::is_real(table) && !examines_rows(table)).then(|| rules(table)).flatten() else {

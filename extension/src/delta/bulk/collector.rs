@@ -29,6 +29,10 @@ use crate::{
 
 /// An UPDATE or DELETE writes this many rows to the delta first, so that a small one allocates no bitmaps.
 const DIRECT_CHANGES: u64 = 100;
+/// A DELETE that is expected to have more stops doing so after this many rows in succession, each of which is within the
+/// second number of positions of the last.
+const NEIGHBORS_MIN: u32 = 8;
+const NEIGHBOR_DISTANCE_MAX: u64 = 2048;
 /// A wide row counts toward the threshold once for each of these units.
 const ROW_UNIT_BYTES: usize = 1024;
 
@@ -47,6 +51,22 @@ pub struct Storage {
 /// Returns the number of rows that a statement writes before it begins to collect them.
 pub fn direct_rows(kind: ModifyKind, threshold: u64) -> u64 {
     if kind == ModifyKind::Insert { 0 } else { DIRECT_CHANGES.min(threshold - 1) }
+}
+
+/// Finds out whether a DELETE removes neighbors in a data file. Their locks fit one bitmap, and they often [share their
+/// tombstones](crate::delta::positions), so collecting them pays much earlier. A join can return them in any order.
+#[derive(Default)]
+pub struct Neighbors {
+    last: u64,
+    count: u32,
+}
+
+impl Neighbors {
+    pub fn add(&mut self, id: u64, expected_rows: f64) -> bool {
+        let is_near = id.abs_diff(std::mem::replace(&mut self.last, id)) <= NEIGHBOR_DISTANCE_MAX;
+        self.count = if is_near { self.count.saturating_add(1) } else { 1 };
+        self.count > NEIGHBORS_MIN && expected_rows > DIRECT_CHANGES as f64
+    }
 }
 
 pub struct Collector {

@@ -7,7 +7,10 @@
 use coldfront_core::{frame::Kind, ident::TableRef, sqlstate, upkeep::Upkeep};
 use pgrx::pg_sys;
 
-use super::write::{BulkWrite, Phase};
+use super::{
+    write::{BulkWrite, Phase},
+    write_list,
+};
 use crate::{
     catalog::{registry, table::Table},
     delta::conflicts,
@@ -77,12 +80,6 @@ pub fn guard_raw_sql<T>(run: impl FnOnce() -> T) -> Result<T> {
     if mesh::is_member() {
         return Ok(run());
     }
-    let new_snapshots = || -> Result<Vec<NewSnapshot>> {
-        session::ensure_connected()?;
-        session::with(|s| {
-            decode(&s.connection()?.call(Kind::Upkeep, Kind::Done, &Upkeep::NewSnapshots, Interrupts::Serve)?)
-        })
-    };
     let (before, result) = (new_snapshots()?, run());
     for (changed, _, removal) in new_snapshots()?.into_iter().filter(|snapshot| !before.contains(snapshot)) {
         let name = changed.to_string();
@@ -95,7 +92,7 @@ pub fn guard_raw_sql<T>(run: impl FnOnce() -> T) -> Result<T> {
                 locks::rows_xact(&name, true);
                 locks::files_xact(&name, true);
             }
-            conflicts::refuse_raw_write(delta, &name, &entry.relation())?;
+            refuse_raw_write(delta, &name, &entry.relation())?;
         }
         let Some(table) = Table::real_table_of(entry.cold()).filter(|_| replication::is_logical()) else { continue };
         let relation = catalog::qualified_name(table);
@@ -112,6 +109,39 @@ pub fn guard_raw_sql<T>(run: impl FnOnce() -> T) -> Result<T> {
         replication::log_bypass(&relation);
     }
     Ok(result)
+}
+
+fn new_snapshots() -> Result<Vec<NewSnapshot>> {
+    session::ensure_connected()?;
+    session::with(|s| {
+        decode(&s.connection()?.call(Kind::Upkeep, Kind::Done, &Upkeep::NewSnapshots, Interrupts::Serve)?)
+    })
+}
+
+/// Fails if raw SQL has removed a row that an undrained change identifies, or one that a pending write does.
+pub fn refuse_raw_write(delta: pg_sys::Oid, source: &str, relation: &str) -> Result<()> {
+    xact::with_snapshot(|| {
+        let mut changes = write_list::pending(delta).into_iter().filter(|write| write.kind != ModifyKind::Insert);
+        changes.try_for_each(|write| write.materialize())?;
+        conflicts::refuse_raw_write(delta, source, relation)
+    })
+}
+
+/// Repeats that check before COMMIT. A cursor can have read a row before raw SQL removed it, and have changed it since.
+pub fn refuse_raw_writes() -> Result<()> {
+    if !session::with(|s| s.txn.has_raw_writes() && !s.txn.delta_writes().is_empty()) || mesh::is_member() {
+        return Ok(());
+    }
+    xact::see_last_command();
+    for (changed, ..) in new_snapshots()?.into_iter().filter(|(.., removal)| removal.is_some()) {
+        let name = changed.to_string();
+        if let Some(entry) = registry::entry(|entry| entry.iceberg_table == name)
+            && let Some(delta) = Table::of(entry.cold()).and_then(|table| table.delta)
+        {
+            refuse_raw_write(delta, &name, &entry.relation())?;
+        }
+    }
+    Ok(())
 }
 
 fn missed(relation: &str) -> Error {

@@ -1,7 +1,8 @@
 //! Finds the bit in `coldfront.bulk_lock` that locks a row. [`super::row_locks`] describes the protocol.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
     sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
@@ -9,6 +10,7 @@ use std::{
 use pgrx::{PGRXSharedMemory, PgAtomic, pg_sys};
 
 use crate::pg::{
+    config,
     handles::{OpenRel, Snapshot, Tuple},
     own_relations,
     scans::{Key, KeyScan},
@@ -43,11 +45,13 @@ struct Counters {
     requests: AtomicU64,
     /// The number of bulk writes that have locked [`ANY_FILE`]. They count themselves before they lock any row.
     writers: AtomicU64,
+    /// The number of those whose transactions have not ended.
+    open_writers: AtomicU64,
 }
 
 impl Counters {
     const fn new() -> Self {
-        Self { requests: AtomicU64::new(0), writers: AtomicU64::new(0) }
+        Self { requests: AtomicU64::new(0), writers: AtomicU64::new(0), open_writers: AtomicU64::new(0) }
     }
 }
 
@@ -65,8 +69,17 @@ pub fn init() {
     pgrx::pg_shmem_init!(REQUESTS = Requests([const { Counters::new() }; COUNTERS]));
 }
 
+thread_local! {
+    /// This transaction's part of each `open_writers`.
+    static OWN_WRITERS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+fn slot_of(delta: pg_sys::Oid) -> usize {
+    delta.to_u32() as usize % COUNTERS
+}
+
 fn counters(delta: pg_sys::Oid) -> &'static Counters {
-    &REQUESTS.get().0[delta.to_u32() as usize % COUNTERS]
+    &REQUESTS.get().0[slot_of(delta)]
 }
 
 pub(super) fn requests(delta: pg_sys::Oid) -> &'static AtomicU64 {
@@ -75,7 +88,16 @@ pub(super) fn requests(delta: pg_sys::Oid) -> &'static AtomicU64 {
 
 /// Must be called after a bulk write has locked [`ANY_FILE`], and before it locks a row.
 pub(super) fn count_writer(delta: pg_sys::Oid) {
+    counters(delta).open_writers.fetch_add(1, SeqCst);
+    OWN_WRITERS.with_borrow_mut(|own| *own.entry(slot_of(delta)).or_default() += 1);
     counters(delta).writers.fetch_add(1, SeqCst);
+}
+
+/// Must be called once other transactions can see that this one has ended. Cannot fail.
+pub fn end_transaction() {
+    for (slot, count) in OWN_WRITERS.take() {
+        REQUESTS.get().0[slot].open_writers.fetch_sub(count, SeqCst);
+    }
 }
 
 /// Returns the key of the bitmap that covers a position, or of the lock on a whole file.
@@ -90,7 +112,11 @@ pub(super) const ANY_FILE: &str = "";
 
 /// Whether the bulk write of another transaction may have locked rows of a table.
 pub fn has_writer(delta: pg_sys::Oid) -> bool {
-    find_holder(delta, ANY_FILE, None).is_some()
+    // The search passes the locks of all writes since the oldest snapshot, so each batch of a purge would take longer than
+    // the last. The counter spares it, unless a prepared transaction could hold locks that it does not count.
+    let own = OWN_WRITERS.with_borrow(|own| own.get(&slot_of(delta)).copied().unwrap_or(0));
+    (counters(delta).open_writers.load(SeqCst) > own || config::allows_prepared_transactions())
+        && find_holder(delta, ANY_FILE, None).is_some()
 }
 
 /// Like [`has_writer`], but repeats that search only if a bulk write has begun since, or if the last one may have ended.

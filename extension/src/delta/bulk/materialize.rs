@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use super::write::BulkWrite;
 use crate::{
-    delta::{heap_part, row_copies::Copies, row_identity, stubs::Stubs},
+    delta::{heap_part, positions::BITMAP_ROWS, row_copies::Copies, row_identity, stubs::Stubs},
     engine::{row_set::RowSet, rowid, session, transaction::Amount},
     error::{Error, Result},
     pg::{
@@ -27,14 +27,19 @@ impl BulkWrite {
             let cause = format!("It had staged rows of {relation}, which this transaction cannot write again.");
             return Err(Error::EngineLost { cause });
         }
-        let (table, mut written) = (OpenRel::table(self.heap_part, pg_sys::RowExclusiveLock), Amount::default());
+        let (table, mut written) =
+            (OpenRel::table(self.heap_part, pg_sys::RowExclusiveLock), Amount { rows: self.rows.get(), bytes: 0 });
         let mut add_all = |indexes: Option<&Copies<'_>>| {
             // SAFETY: the spool has the row type of the heap part. The rows are only inserted and counted, each in a memory
             // context of its own.
             unsafe {
                 Stubs::with_indexes(self.delta, |stubs| {
                     let parts = (table.get(), indexes, stubs);
-                    self.add_each(|id, row| self.add_to_real_table(parts, (id, row), &mut written))
+                    match self.kind {
+                        ModifyKind::Delete => self.add_deletions(stubs),
+                        _ => self.add_each(|id, row| self.add_to_real_table(parts, (id, row), &mut written))?,
+                    }
+                    Ok::<_, Error>(())
                 })
             }
         };
@@ -55,58 +60,70 @@ impl BulkWrite {
         Ok(())
     }
 
-    /// Passes each change to `add`, and records the numbers that it returns.
-    ///
-    /// # Safety
-    /// `add` meets the condition of [`RowMemory::run`].
-    unsafe fn add_each(&self, mut add: impl FnMut(u64, Option<Slot<'_>>) -> Option<u64>) -> Result<()> {
-        let mut memory = RowMemory::new();
-        let mut add = |id, row: Option<Slot<'_>>| {
+    /// Gives neighbors one tombstone together, unless the extension's SQL is still that of a release which cannot read those.
+    fn add_deletions(&self, stubs: &Stubs<'_>) {
+        let has_bitmaps = catalog::installed_function(c"_split_tombstones", &[pg_sys::REGCLASSOID]).is_some();
+        let (mut memory, mut neighbors) = (RowMemory::new(), Vec::new());
+        let mut ids = RowSet::clone(&self.replaced.borrow()).into_ids().peekable();
+        while let Some(first) = ids.next() {
             interrupts::serve();
-            // SAFETY: the condition on `add` is the same.
-            let number = unsafe { memory.run(|| add(id, row)) };
-            self.numbers.borrow_mut().extend(number);
-            Ok(())
-        };
-        match self.spool.borrow().is_empty() {
-            true => RowSet::clone(&self.replaced.borrow()).into_ids().try_for_each(|id| add(id, None)),
-            false => self.replay(|id, row| add(id, Some(row))),
+            let is_neighbor = |id: &u64| has_bitmaps && id / BITMAP_ROWS as u64 == first / BITMAP_ROWS as u64;
+            neighbors.clear();
+            neighbors.extend(std::iter::once(first).chain(std::iter::from_fn(|| ids.next_if(is_neighbor))));
+            let add = || match neighbors[..] {
+                [id] => stubs.add_tombstone(id, None, self.command),
+                _ => stubs.add_bitmap(&neighbors, self.command),
+            };
+            // SAFETY: the tombstone is only inserted.
+            unsafe { memory.run(add) };
         }
     }
 
-    /// Returns the ID of the new row, if there is one. A table with indexes has no bulk INSERT that can be materialized.
+    /// Passes each new row to `add`, and records the numbers that it returns.
+    ///
+    /// # Safety
+    /// `add` meets the condition of [`RowMemory::run`].
+    unsafe fn add_each(&self, mut add: impl FnMut(u64, Slot<'_>) -> u64) -> Result<()> {
+        let mut memory = RowMemory::new();
+        self.replay(|id, row| {
+            interrupts::serve();
+            // SAFETY: the condition on `add` is the same.
+            let number = unsafe { memory.run(|| add(id, row)) };
+            self.numbers.borrow_mut().insert(number);
+            Ok(())
+        })
+    }
+
+    /// Returns the ID of the new row. A table with indexes has no bulk INSERT that can be materialized.
     ///
     /// # Safety
     /// `row` has the table's row type.
     unsafe fn add_to_real_table(
         &self,
         (table, indexes, stubs): (Rel<'_>, Option<&Copies<'_>>, &Stubs<'_>),
-        (id, row): (u64, Option<Slot<'_>>),
+        (id, row): (u64, Slot<'_>),
         written: &mut Amount,
-    ) -> Option<u64> {
-        written.rows += 1;
-        let at = row.map(|row| {
-            assert!(indexes.is_some() || table.indexes().is_empty(), "DDL settles the bulk writes of its table");
-            // A publication that is newer than an UPDATE must not send its rows as insertions.
-            let options = if self.kind == ModifyKind::Update { pg_sys::HEAP_INSERT_NO_LOGICAL } else { 0 };
-            // SAFETY: the row has the table's row type.
-            let stored = unsafe { heap_part::insert(table, row, self.command, options) };
-            if let Some(indexes) = indexes {
-                // The keys are not new, so the lake is not asked.
-                // SAFETY: the storage of the table has heap's format, and an error unwinds.
-                unsafe { internals::as_heap(table, || indexes.index(stored)) };
-            }
-            written.bytes += u64::from(stored.header().bytes);
-            // The row was counted when it was collected.
-            statistics::count(table, Counter::Inserted, -1);
-            stored.tid()
-        });
-        if self.kind != ModifyKind::Insert {
-            match at.zip(row.map(|row| row_identity::of(table, row).hash)) {
-                Some(successor) if self.keeps_keys => stubs.add_update(id, successor, self.command),
-                successor => stubs.add_tombstone(id, successor, self.command),
+    ) -> u64 {
+        assert!(indexes.is_some() || table.indexes().is_empty(), "DDL settles the bulk writes of its table");
+        // A publication that is newer than an UPDATE must not send its rows as insertions.
+        let options = if self.kind == ModifyKind::Update { pg_sys::HEAP_INSERT_NO_LOGICAL } else { 0 };
+        // SAFETY: the row has the table's row type.
+        let stored = unsafe { heap_part::insert(table, row, self.command, options) };
+        if let Some(indexes) = indexes {
+            // The keys are not new, so the lake is not asked.
+            // SAFETY: the storage of the table has heap's format, and an error unwinds.
+            unsafe { internals::as_heap(table, || indexes.index(stored)) };
+        }
+        written.bytes += u64::from(stored.header().bytes);
+        // The row was counted when it was collected.
+        statistics::count(table, Counter::Inserted, -1);
+        if self.kind == ModifyKind::Update {
+            let successor = (stored.tid(), row_identity::of(table, row).hash);
+            match self.keeps_keys {
+                true => stubs.add_update(id, successor, self.command),
+                false => stubs.add_tombstone(id, Some(successor), self.command),
             }
         }
-        at.map(rowid::of_delta)
+        rowid::of_delta(stored.tid())
     }
 }

@@ -17,7 +17,7 @@ mod view;
 mod write;
 pub(super) mod write_list;
 
-pub use collector::{Collector, Storage, direct_rows};
+pub use collector::{Collector, Neighbors, Storage, direct_rows};
 pub use commit::{before_drain, commit, materialize_all, settle};
 pub use view::{View, hides};
 pub use write_list::{

@@ -98,5 +98,5 @@ pub fn hides(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
 /// PREPARE TRANSACTION forces every write into the delta, so its staged rows must not be changed by position. Those of an
 /// UPDATE [never are](super::new_versions).
 fn must_stay_materializable(write: &BulkWrite) -> bool {
-    write.kind == ModifyKind::Insert && config::number_of_other(c"max_prepared_transactions") != Some(0)
+    write.kind == ModifyKind::Insert && config::allows_prepared_transactions()
 }

@@ -132,7 +132,7 @@ pub fn apply(writes: &[Rc<BulkWrite>]) -> Result<()> {
     }
     writes.iter().for_each(|write| write.settle(Some(command)));
     if expected.deleted > 0 && !writes[0].is_on_path_lake {
-        row_versions::note_bulk_change(writes[0].delta);
+        row_versions::note_bulk_change(writes[0].delta, writes.iter().any(|write| write.kind == ModifyKind::Delete));
     }
     writes.iter().filter(|write| write.kind != ModifyKind::Delete).try_for_each(|write| write.record_versions())
 }

@@ -27,7 +27,7 @@ use super::{old_rows, tombstone_updates::moved};
 use crate::{
     delta::{
         base_snapshots, bulk, row_identity, row_versions, stand_ins,
-        stubs::{Lock, Stubs},
+        stubs::{Lock, Stubs, UNKNOWN_IDENTITY},
     },
     engine::{
         row_set::{self, RowSet},
@@ -381,7 +381,11 @@ pub unsafe extern "C-unwind" fn lock_kept_key(
             unsafe { old_rows::fetch(overtaken.lake.table, id, slot) }?;
         }
         let identity = row_identity::of(table, slot);
-        if overtaken.changes().get(&identity.hash) == Some(&true) {
+        // A bulk write does not say which keys it has deleted, so a new row with this key may be another one.
+        let (delta, first) = (overtaken.lake.delta, overtaken.first);
+        if [identity.hash, UNKNOWN_IDENTITY].iter().any(|hash| overtaken.changes().get(hash) == Some(&true))
+            || xact::with_newest_snapshot(|newest| row_versions::has_bulk_deletions(delta, first, newest))
+        {
             return Ok(false);
         }
         let Some(id) = overtaken.new_rows()?.by_key.get(&identity.hash).copied() else { return Ok(false) };

@@ -24,7 +24,7 @@ use crate::{
     convert::target::targets,
     delta::{
         self,
-        bulk::{self, Collector, Storage, consumers},
+        bulk::{self, Collector, Neighbors, Storage, consumers},
     },
     engine::session,
     error::{OrRaise, Result},
@@ -68,6 +68,7 @@ struct Target {
     lake: Rc<Lake>,
     kind: ModifyKind,
     route: Route,
+    neighbors: Neighbors,
 }
 
 enum Route {
@@ -166,7 +167,7 @@ impl Running {
                 }
                 _ => Route::Direct,
             };
-            self.targets.push(Target { lake: lake.clone(), kind, route });
+            self.targets.push(Target { lake: lake.clone(), kind, route, neighbors: Neighbors::default() });
             self.targets.len() - 1
         });
         &mut self.targets[at]
@@ -186,7 +187,7 @@ fn with_route<T>(
 }
 
 /// Returns the collector for the next row of a command, unless that row is written directly. With `is_large`, the statement
-/// has so many rows that it writes none directly.
+/// is known to gain from a collector, and writes no more rows directly.
 pub(super) fn collector(
     (table, lake): (Rel<'_>, &Rc<Lake>),
     kind: ModifyKind,
@@ -206,6 +207,17 @@ pub(super) fn collector(
         with_route(change, |route, _| Some(std::mem::replace(route, begun.map_or(Route::Direct, Route::Collecting))));
     }
     Ok(open_collector(lake, kind, command))
+}
+
+/// Records a cold row that a command deletes, and returns whether it is a batch of neighbors.
+pub(super) fn deletes_neighbors(lake: &Rc<Lake>, command: u32, id: u64) -> bool {
+    RUNNING.with_borrow_mut(|all| {
+        let running = all.last_mut().filter(|running| running.command == command);
+        running.is_some_and(|running| {
+            let expected = running.writer.map_or(0.0, |writer| writer.plan_state().outer().plan().plan_rows());
+            running.target(lake, ModifyKind::Delete).neighbors.add(id, expected)
+        })
+    })
 }
 
 /// Like [`collector`], but does not count a row.
@@ -251,7 +263,7 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
         xact::with_snapshot(|| restored.finish(running.command)).or_raise();
     }
     let misses_raw_write = session::with(|s| s.txn.has_raw_writes_after(running.command));
-    for Target { lake, kind, route } in running.targets {
+    for Target { lake, kind, route, .. } in running.targets {
         if let Route::Collecting(Collecting { collector, .. }) = route {
             let close = || collector.borrow().close();
             xact::with_snapshot(close).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
@@ -263,9 +275,7 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
         }
         // A trigger or a function of the statement may have removed a row with raw SQL before the statement changed it.
         if misses_raw_write {
-            let refuse =
-                || delta::conflicts::refuse_raw_write(lake.delta, &lake.cold.table.to_string(), &lake.cold.relation);
-            xact::with_snapshot(refuse).or_raise();
+            consumers::refuse_raw_write(lake.delta, &lake.cold.table.to_string(), &lake.cold.relation).or_raise();
         }
     }
     // An INSERT may have uploaded its files before it takes the lock that makes COMMIT drain the table.

@@ -64,11 +64,12 @@ unsafe extern "C-unwind" fn collect_change(
 ) -> bool {
     let kind = if new.is_none() { ModifyKind::Delete } else { ModifyKind::Update };
     let Some(lake) = Lake::of(table).or_raise() else { return false };
-    let Some(Collecting { collector, rule }) = statement::collector((table, &lake), kind, command, false).or_raise()
+    let id = old_rows::to_change(lake.table, at).or_raise();
+    let is_dense = kind == ModifyKind::Delete && statement::deletes_neighbors(&lake, command, id);
+    let Some(Collecting { collector, rule }) = statement::collector((table, &lake), kind, command, is_dense).or_raise()
     else {
         return false;
     };
-    let id = old_rows::to_change(lake.table, at).or_raise();
     // The row is locked first, because a new version that a concurrent update makes obsolete must raise no error.
     let is_admitted = || rule.zip(new).is_none_or(|(rule, new)| rule.admits((table, &lake), id, new).or_raise());
     let is_locked = collector.borrow_mut().lock(id).or_raise();
