@@ -131,6 +131,17 @@ pub fn may_select_any_column(relation: pg_sys::Oid) -> bool {
     has(relation, pg_sys::ACL_SELECT) || may_select_columns(relation, current_user(), pg_sys::AclMaskHow::ACLMASK_ANY)
 }
 
+/// Whether a user may read each column of a relation.
+pub fn may_select_all_columns(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
+    user_has(relation, user, pg_sys::ACL_SELECT) || may_select_columns(relation, user, pg_sys::AclMaskHow::ACLMASK_ALL)
+}
+
+/// Returns the current user as it is outside `SECURITY DEFINER` functions.
+pub fn outer_user() -> pg_sys::Oid {
+    // SAFETY: the function only reads process-local state.
+    unsafe { pg_sys::GetOuterUserId() }
+}
+
 /// Whether the ACL of any column, or that of each column, lets a user read it.
 fn may_select_columns(relation: pg_sys::Oid, user: pg_sys::Oid, how: pg_sys::AclMaskHow::Type) -> bool {
     // SAFETY: the lookup runs inside a transaction.

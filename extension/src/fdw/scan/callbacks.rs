@@ -132,6 +132,9 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         if let Some(delta) = delta.filter(|_| scan.plan.checks_tombstones && scan.delta_rows.is_some()) {
             scan.tombstones = Some(estate.memory().run(|| delta::Tombstones::open(delta, estate.snapshot())));
         }
+        if has_hidden_rows {
+            scan.tombstones.iter_mut().for_each(delta::Tombstones::hide_lookups);
+        }
         if nested.with_deleted {
             scan.tombstones.iter_mut().for_each(delta::Tombstones::ignore);
         }
@@ -156,6 +159,7 @@ pub unsafe extern "C-unwind" fn iterate(node: *mut pg_sys::ForeignScanState) -> 
         let slot = (*node).ss.ss_ScanTupleSlot;
         pg_sys::ExecClearTuple(slot);
         if let Some(scan) = state(node) {
+            scan.tombstones.iter().for_each(delta::Tombstones::prepare);
             scan.next(Tree::new(node)).map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
         }
         slot

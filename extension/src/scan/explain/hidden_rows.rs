@@ -8,21 +8,28 @@ use pgrx::{pg_guard, pg_sys};
 use crate::{
     catalog::table::Table,
     pg::{
-        catalog, privilege,
+        catalog, partition, privilege,
         tree::{Step, Tree},
         tuples,
     },
 };
 
-/// Whether policies apply to the current user on a table or one of its ancestors, or the user reads it only through a view.
+/// Whether policies apply to the user on a table or one of its ancestors, or the user reads a column only through a view or
+/// a function. The caller of a `SECURITY DEFINER` function counts too, because anyone can read the cumulative statistics.
 pub fn exist(table: &Table) -> bool {
     let (mut tables, mut next) = (vec![table.view()], 0);
     while let Some(child) = tables.get(next).copied().filter(|child| *child != pg_sys::InvalidOid) {
         tables.extend(tuples::matching(catalog::PARENTS, (1, child), None, |row| row.oid(2)));
         next += 1;
     }
-    let is_restricted = |table: &pg_sys::Oid| privilege::has_row_security(*table, privilege::current_user());
-    next > 0 && (tables.iter().any(is_restricted) || !tables.into_iter().any(privilege::may_select_any_column))
+    let is_restricted = |user: pg_sys::Oid| {
+        // A parent by inheritance may lack some of the columns.
+        let mut with_all_columns = std::iter::successors(Some(table.view()), |table| partition::parent(*table));
+        tables.iter().any(|table| privilege::has_row_security(*table, user))
+            || !with_all_columns.any(|table| privilege::may_select_all_columns(table, user))
+    };
+    let (user, caller) = (privilege::current_user(), privilege::outer_user());
+    next > 0 && (is_restricted(user) || (caller != user && is_restricted(caller)))
 }
 
 /// Resets `Rows Removed by Filter` for the scans of such tables, which PostgreSQL prints itself.
