@@ -126,7 +126,7 @@ def use_stored_token(source: psycopg.Connection, db: psycopg.Connection) -> None
     db.execute(f"SET coldfront.min_watermark = '{token}'")
 
 
-@pytest.mark.slow(keep=["stack-0.1.0"], reason="only the update of 0.1.0 runs every migration")
+@pytest.mark.slow(keep=["stack-0.1.0", "embedded"], reason="only the update of 0.1.0 runs every migration")
 @pytest.mark.parametrize("kind, release", [("stack", "0.1.0"), ("stack", "0.2.0"), ("embedded", "0.2.0")])
 def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
     relations = RELATIONS[release]
