@@ -1,10 +1,12 @@
 """The indexes that statements may need are ready when a pass, a compaction, an erasure or a load ends, and no others."""
 
 import os
+import shutil
 from contextlib import suppress
 
 import pytest
-from cold_indexes import files, is_served, status, usage
+from buckets import offload
+from cold_indexes import directory, files, is_served, set_size, status, usage
 from compact import Compactor
 from conftest import SCRATCH
 from orders import Shop
@@ -59,10 +61,24 @@ def ready(db) -> set[str]:
     return {name[3:] for (name,) in db.execute("SELECT index_name FROM coldfront.index_status WHERE state = 'ready'")}
 
 
+def begun(db) -> set[str]:
+    return {name[3:] for (name,) in db.execute("SELECT index_name FROM coldfront.index_status WHERE last_used IS NOT NULL")}
+
+
+def assert_built(db, names: set[str]) -> None:
+    """Nothing waits for a worker that starts late or finds no place, so this keeps asking for the builds that have begun."""
+
+    def are_ready() -> bool:
+        db.execute("SELECT coldfront._prepare_indexes('t', false)")
+        return ready(db) == names
+
+    assert begun(db) == names
+    wait_until("the builds", are_ready, 300)
+
+
 def assert_prepared(db) -> None:
-    """A pass does not wait for a worker that is slow to start, so the keys of a user's function may follow."""
     assert ready(db) >= {"device", "tags"}
-    wait_until("the worker's build", lambda: ready(db) == set(LOOKUPS))
+    assert_built(db, set(LOOKUPS))
 
 
 @pytest.mark.parametrize("kind", ["rows", "partitions-wal"])
@@ -122,22 +138,54 @@ def test_a_load(db):
     use(db, "device", "own")
     db.execute("SELECT coldfront.drain('t')")
     assert status(db, "by_device").state in ("ready", "building")
-    wait_until("the builds", lambda: ready(db) == {"device", "own", "unused"})
+    assert_built(db, {"device", "own", "unused"})
+
+
+def test_an_index_without_a_scan_needs_ample_room(db):
+    """Otherwise it could evict an index that is in use."""
+    create(db, "wal", ["device", "unused"])
+    insert(db, 100_001)
+    use(db, "device")
+    set_size(db, 4)
+    try:
+        db.execute("SELECT coldfront.drain('t')")
+        assert_built(db, {"device"})
+    finally:
+        set_size(db, -1)
 
 
 def test_a_first_pass_builds_the_indexes_without_a_history(db):
-    """The function fails in the background from the start, which must neither fail the pass nor keep it waiting."""
-    db.execute("""CREATE FUNCTION fatal(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-                      IF current_query() IS NULL THEN PERFORM pg_terminate_backend(pg_backend_pid()); END IF; RETURN $1; END $$""")
+    """A user's function could hang, so its index is left out."""
     create(db, "rows", [])
     insert(db, 100_001)
-    db.execute("CREATE INDEX by_n ON t (n); CREATE INDEX by_sum ON t ((n + 1)) WHERE n < 9; CREATE INDEX by_fatal ON t (fatal(n)) WHERE n < 9")
+    db.execute("CREATE INDEX by_n ON t (n); CREATE INDEX by_sum ON t ((n + 1)) WHERE n < 9; CREATE INDEX by_own ON t (public.twice(n)) WHERE n < 9")
     db.execute("SET coldfront.first_pass_min_size = 0")
     tier(db, "rows")
     db.execute("CALL coldfront.archive_now('t')")
     assert status(db, "by_n").state == "ready" and is_served(usage(db, "SELECT * FROM t WHERE n = 7"))
-    wait_until("the worker", lambda: ready(db) == {"n", "sum"})
+    assert_built(db, {"n", "sum"})
     assert db.execute("SELECT count(*) FROM t").fetchone() == (100_001,)
+
+
+def test_a_small_pass_does_not_download_a_table_for_an_index_without_a_scan(keyed_site, bucket_store):
+    """A restore leaves neither statistics nor index files."""
+    with keyed_site.connect() as db:
+        db.execute("CREATE SCHEMA s; SET search_path = s")
+        create(db, "rows", ["unused"])
+        insert(db, 100_001)
+        offload(db, bucket_store.new_bucket())
+        tier(db, "rows")
+        db.execute("CALL coldfront.archive_now('t')")
+        assert begun(db) == {"unused"}
+    keyed_site.pg.stop()
+    shutil.rmtree(directory(keyed_site.pg))
+    keyed_site.pg.start()
+    with keyed_site.connect() as db:
+        db.execute("SET search_path = s; SELECT pg_stat_reset()")
+        assert begun(db) == set()
+        insert(db, 10)
+        db.execute("CALL coldfront.archive_now('t')")
+        assert begun(db) == set()
 
 
 def test_only_thirty_days_of_statistics_without_a_scan_keep_an_index_unbuilt():

@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use crate::pg::{
     deadline::{Share, watch},
-    locks, privilege,
+    locks, privilege, xact,
 };
 
 /// The programs, each also as automatic maintenance runs it, and the erasure, which any owner can start. Their sessions share
@@ -21,6 +21,8 @@ const FIRST_LOCK_CLASS: u32 = 0x6366_7030;
 
 thread_local! {
     static DECLARED: Cell<Option<&'static str>> = const { Cell::new(None) };
+    /// The next transaction ID at the time of the declaration.
+    static FIRST_ID: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 pub fn lock_class(name: &str) -> Option<u32> {
@@ -37,12 +39,18 @@ pub fn declare(name: Option<&str>) {
     if let Some(class) = name.and_then(lock_class) {
         locks::share_in_database(class);
         DECLARED.set(program.map(|(name, _)| name));
+        FIRST_ID.set(FIRST_ID.get().or_else(|| Some(xact::next_id())));
     }
 }
 
 /// Returns the program of this session, whatever its command is.
 pub fn declared() -> Option<&'static str> {
     DECLARED.get().and_then(|name| name.split(' ').next())
+}
+
+/// Whether this is the session of a program, and a transaction has got its ID since the program connected.
+pub fn has_begun_since_declaration(transaction: u32) -> bool {
+    FIRST_ID.get().is_some_and(|first| u64::from(transaction.wrapping_sub(first as u32)) < xact::next_id() - first)
 }
 
 pub fn is_archiver() -> bool {

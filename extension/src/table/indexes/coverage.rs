@@ -153,7 +153,7 @@ pub fn advance(job: Job, check: &dyn Fn() -> Result<()>) -> Result<bool> {
     builder.step(check)
 }
 
-fn uncovered_rows(coverage: &Coverage) -> u64 {
+pub fn uncovered_rows(coverage: &Coverage) -> u64 {
     coverage.uncovered.iter().map(|(_, rows)| rows).sum()
 }
 

@@ -1,6 +1,7 @@
 //! Builds, describes, verifies and removes the indexes of a table on behalf of DDL and SQL functions.
 
 pub mod preparation;
+mod room;
 
 use std::{rc::Rc, time::Duration};
 

@@ -1,24 +1,23 @@
 //! Builds the indexes that statements may need when a pass, a compaction, an erasure or a load has given them new files.
 //!
 //! The engine knows the indexes through which cold rows were read, and PostgreSQL's statistics show those that were used for
-//! the heap. Tiering is meant to save space, so any other index stays unbuilt if the statistics prove that nobody uses it, or
-//! if a lookup would index all cold rows itself. Nothing fails for the sake of this work, because the first lookup builds what
-//! is missing.
+//! the heap. Any other index is built only if that is cheap, if there is ample room, and until the statistics prove that nobody
+//! uses it. Nothing fails for the sake of this work, because the first lookup builds what is missing.
 
 use std::time::{Duration, Instant};
 
 use coldfront_core::index::requests::{Build, Coverage};
 use pgrx::pg_sys::{self, Oid};
 
-use super::{IndexedTable, attempt};
+use super::{IndexedTable, attempt, room};
 use crate::{
-    catalog::{programs, registry, table::Table},
+    catalog::{file_stamp, offload, programs, registry, table::Table},
     engine::{session, write},
     error::Result,
     gucs,
-    pg::{catalog, interrupts, locks, partition, statistics, syscache, user_code, xact},
+    pg::{catalog, interrupts, locks, partition, privilege, statistics, syscache, user_code, xact},
     table::indexes::{
-        coverage::{self, SMALL_ROWS},
+        coverage::{self, SMALL_ROWS, uncovered_rows},
         description::ColdIndex,
     },
 };
@@ -48,19 +47,9 @@ pub enum Wanted {
 pub fn start(part: Oid, wanted: Wanted) -> bool {
     let Some(table) = Table::find(part).and_then(|it| it.real_table) else { return false };
     let Ok(Some(table)) = attempt(None, || IndexedTable::open(table)) else { return false };
-    // Only the job of a standby may run before the engine has started.
-    let waits_for_engine = wanted == Wanted::All;
-    start_each(&table, wanted, &|index, build, is_optional| {
-        if !waits_for_engine {
-            session::ensure_connected_within(0)?;
-        }
-        // A function that hangs or ends its session must not stop work that would not otherwise have called it.
-        let has_user_objects = index.computed.as_ref().is_some_and(|it| it.expressions.has_user_objects());
-        match is_optional || (wanted == Wanted::Scanned && has_user_objects) {
-            true => coverage::cover_by_worker(&table.lake, index, build, false),
-            false => coverage::cover(&table.lake, index, build),
-        }
-    })
+    let preparation = Preparation::new(&table, wanted, None);
+    let is_building = preparation.start_needed();
+    preparation.start_others() || is_building
 }
 
 /// Indexes the rows that the transaction has added to the lake, if they are too many to leave to a lookup. The archiver
@@ -77,65 +66,166 @@ pub fn before_commit() {
                 true => Duration::ZERO,
                 false => WAIT_MAX.min(WAIT_MIN + Duration::from_micros(rows * WAIT_US_PER_ROW)),
             };
-            after_load(table, *began.get_or_insert_with(Instant::now), limit);
+            after_load(table, rows, *began.get_or_insert_with(Instant::now), limit);
         }
     }
 }
 
-/// No code of a user may run any more, so computed keys are left to a worker.
-fn after_load(table: Oid, began: Instant, limit: Duration) {
+fn after_load(table: Oid, rows: u64, began: Instant, limit: Duration) {
     let Ok(Some(table)) = attempt(None, || user_code::refusing(|| IndexedTable::open(table))) else { return };
-    while start_each(&table, Wanted::Scanned, &|index, build, _| {
-        coverage::cover_by_worker(&table.lake, index, build, true)
-    }) && began.elapsed() < limit
-    {
+    let preparation = Preparation::new(&table, Wanted::Scanned, Some(rows));
+    while preparation.start_needed() && began.elapsed() < limit {
         interrupts::wait_latch(POLL_MS.max(began.elapsed().as_millis() as i64 / 16));
         interrupts::serve();
     }
+    preparation.start_others();
 }
 
-/// The last argument says that the keys are many, and that nothing is known to need them. Only a worker may compute those.
-type Cover<'a> = &'a dyn Fn(&ColdIndex, Build, bool) -> Result<Coverage>;
-
-/// Returns whether a build is running. The unique indexes come first, because writers need them.
-fn start_each(table: &IndexedTable, wanted: Wanted, cover: Cover) -> bool {
-    if !gucs::indexes::have_space() {
-        return false;
-    }
-    let all = catalog::with_relation(table.lake.table, pg_sys::NoLock, |opened| opened.indexes());
-    let is_valid =
-        |index: &Oid| syscache::read(*index, |form: &pg_sys::FormData_pg_index| form.indisvalid) == Some(true);
-    let mut all: Vec<_> = all.into_iter().filter(is_valid).filter_map(|index| table.first_variant(index)).collect();
-    all.sort_by_key(|index| !index.definition.is_unique);
-    let is_building = |index: &&ColdIndex| attempt(None, || start_one(table, index, wanted, cover)) == Ok(true);
-    all.into_iter().filter(is_building).count() > 0
+/// What the statistics say about an index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Usage {
+    Scanned,
+    Unknown,
+    Unused,
 }
 
-/// The statistics do not tell which variants of an index its scans would need, so all are built unless the engine knows.
-fn start_one(table: &IndexedTable, first: &ColdIndex, wanted: Wanted, cover: Cover) -> Result<bool> {
-    let (root, since) = (root_of(first.oid), xact::now() - USE_LASTS_US);
-    let is_scanned = wanted == Wanted::All || was_scanned(root, since);
-    let is_watched = wanted != Wanted::All && statistics::watch_index(root).is_some_and(|time| time <= since);
-    let is_key = |it: &ColdIndex| wanted == Wanted::ScannedOrUnique && it.definition.is_unique;
-    let may_wait = |it: &ColdIndex| !is_scanned && !is_key(it) && it.computed.is_some();
-    let is_large = table.variants(first.oid).any(may_wait) && cover(first, Build::No, false)?.rows > SMALL_ROWS;
-    let is_optional = |it: &ColdIndex| is_large && may_wait(it);
-    let cover = |it: &ColdIndex, build| cover(it, build, is_optional(it));
-    let variants = || table.variants(first.oid).filter(|it| wanted != Wanted::ScannedOrUnique || !is_optional(it));
-    let found: Vec<_> = variants().map(|it| cover(it, Build::Resume)).collect::<Result<_>>()?;
-    let (is_new, mut is_building) = (found.iter().all(|it| it.last_used.is_none()), false);
-    for (variant, found) in variants().zip(found) {
-        let is_wanted = match is_scanned {
-            true => is_new || found.last_used.is_some(),
-            // Only the first build counts as a use, so an index that nobody turns out to use expires.
-            false => !is_watched && found.rows > SMALL_ROWS && found.last_used.is_none(),
+struct Preparation<'a> {
+    table: &'a IndexedTable,
+    wanted: Wanted,
+    /// The rows that the transaction has added, if it is committing.
+    loaded_rows: Option<u64>,
+    /// The unique indexes come first, because writers need them.
+    indexes: Vec<(Oid, Usage)>,
+}
+
+impl<'a> Preparation<'a> {
+    fn new(table: &'a IndexedTable, wanted: Wanted, loaded_rows: Option<u64>) -> Self {
+        let all = catalog::with_relation(table.lake.table, pg_sys::NoLock, |opened| opened.indexes());
+        let is_valid =
+            |index: &Oid| syscache::read(*index, |form: &pg_sys::FormData_pg_index| form.indisvalid) == Some(true);
+        let valid = all.into_iter().filter(|index| gucs::indexes::have_space() && is_valid(index));
+        let mut all: Vec<_> = valid.filter_map(|index| table.first_variant(index)).collect();
+        all.sort_by_key(|index| !index.definition.is_unique);
+        let classify = |index: &ColdIndex| match wanted {
+            Wanted::All => Some((index.oid, Usage::Scanned)),
+            _ => Some((index.oid, attempt(None, || Ok(usage_of(index.oid))).ok()?)),
         };
-        is_building |= match is_wanted || is_key(variant) {
-            true => cover(variant, Build::Start)?.is_building,
-            false => found.is_building,
-        };
+        Self { table, wanted, loaded_rows, indexes: all.into_iter().filter_map(classify).collect() }
     }
-    Ok(is_building)
+
+    fn is_key(&self, index: &ColdIndex) -> bool {
+        self.wanted == Wanted::ScannedOrUnique && index.definition.is_unique
+    }
+
+    /// With `is_optional`, the keys are many and nothing is known to need them, so only a worker may compute them.
+    fn cover(&self, index: &ColdIndex, build: Build, is_optional: bool) -> Result<Coverage> {
+        let (lake, is_commit) = (&self.table.lake, self.loaded_rows.is_some());
+        // Only the job of a standby may run before the engine has started.
+        if self.wanted != Wanted::All && !is_commit {
+            session::ensure_connected_within(0)?;
+        }
+        // A function that hangs or ends its session must not stop work that would not otherwise have called it. During a
+        // commit, no code of a user may run any more.
+        let needs_worker = is_commit || is_optional || (self.wanted == Wanted::Scanned && has_user_objects(index));
+        match needs_worker && build != Build::No {
+            true => coverage::cover_by_worker(lake, index, build, is_commit),
+            false => coverage::cover(lake, index, build),
+        }
+    }
+
+    /// Starts the builds for scans and key checks, and returns whether one is running.
+    fn start_needed(&self) -> bool {
+        let is_building = |(index, usage): &&(Oid, Usage)| {
+            attempt(None, || self.start_one(*index, *usage == Usage::Scanned)) == Ok(true)
+        };
+        self.indexes.iter().filter(is_building).count() > 0
+    }
+
+    /// The statistics do not tell which variants of an index its scans would need, so all are built unless the engine knows.
+    fn start_one(&self, index: Oid, is_scanned: bool) -> Result<bool> {
+        let variants = || self.table.variants(index).filter(|it| is_scanned || it.definition.is_unique);
+        let found: Vec<_> = variants().map(|it| self.cover(it, Build::Resume, false)).collect::<Result<_>>()?;
+        let (is_new, mut is_building) = (found.iter().all(|it| it.last_used.is_none()), false);
+        for (variant, found) in variants().zip(found) {
+            is_building |= match (is_scanned && (is_new || found.last_used.is_some())) || self.is_key(variant) {
+                true => self.cover(variant, Build::Start, false)?.is_building,
+                false => found.is_building,
+            };
+        }
+        Ok(is_building)
+    }
+
+    /// Starts the builds that nothing is known to need, and returns whether one is running. The engine would evict other
+    /// indexes for them, so they get only the room that is spare.
+    ///
+    /// An unused index gets no more runs, because their times would count as uses after a restart.
+    fn start_others(&self) -> bool {
+        let is_other = |index: &ColdIndex, usage: Usage| usage == Usage::Unknown && !self.is_key(index);
+        let variants =
+            || self.indexes.iter().flat_map(|(oid, usage)| self.table.variants(*oid).map(move |it| (it, *usage)));
+        if !variants().any(|(index, usage)| is_other(index, usage)) {
+            return false;
+        }
+        let (mut others, mut promised_bytes) = (Vec::new(), 0);
+        for (index, usage) in variants().filter(|(it, usage)| *usage != Usage::Unused || it.definition.is_unique) {
+            let Ok(found) = attempt(None, || self.cover(index, Build::No, false)) else { continue };
+            let bytes = room::estimate(&index.definition, uncovered_rows(&found));
+            promised_bytes += found.last_used.map_or(0, |_| bytes);
+            let is_optional = index.computed.is_some() && found.rows > SMALL_ROWS;
+            let is_left_out = is_optional && self.wanted == Wanted::ScannedOrUnique;
+            if is_other(index, usage) && !is_left_out && bytes > 0 {
+                others.push((index, found, bytes, is_optional));
+            }
+        }
+        others.sort_by_key(|(index, ..)| index.computed.is_some());
+        let mut spare = if others.is_empty() { None } else { room::spare_bytes().checked_sub(promised_bytes) };
+        let mut is_building = false;
+        for (index, found, bytes, is_optional) in others {
+            let build = match spare {
+                // Only the first build counts as a use, so an index that nobody turns out to use expires.
+                Some(_) if found.last_used.is_some() => Build::Resume,
+                Some(rest)
+                    if bytes <= rest && attempt(None, || Ok(self.is_worth_a_guess(index, &found))) == Ok(true) =>
+                {
+                    spare = Some(rest - bytes);
+                    Build::Start
+                }
+                _ => {
+                    is_building |= found.is_building;
+                    continue;
+                }
+            };
+            is_building |= attempt(None, || self.cover(index, build, is_optional)).is_ok_and(|it| it.is_building);
+        }
+        is_building
+    }
+
+    /// A lookup indexes a small table itself. Most of the rows must be on this machine, or just have been written, so that
+    /// little work on a restored table does not download all of it.
+    fn is_worth_a_guess(&self, index: &ColdIndex, found: &Coverage) -> bool {
+        let has_no_bucket = privilege::as_bootstrap_superuser(offload::buckets).is_empty();
+        let is_local = |url: &str| has_no_bucket && (url.starts_with('/') || url.starts_with("file:"));
+        let is_new = |url: &str| file_stamp::writer(url).is_some_and(programs::has_begun_since_declaration);
+        let at_hand = found.uncovered.iter().filter(|(url, _)| is_local(url) || is_new(url));
+        let rows = at_hand.map(|(_, rows)| rows).sum::<u64>().max(self.loaded_rows.unwrap_or(0));
+        // A first pass has written all rows of a hidden lake, even if it was interrupted.
+        let is_cheap = self.table.lake.is_hidden || 2 * rows > uncovered_rows(found);
+        is_cheap && found.rows > SMALL_ROWS && !has_user_objects(index)
+    }
+}
+
+fn has_user_objects(index: &ColdIndex) -> bool {
+    index.computed.as_ref().is_some_and(|it| it.expressions.has_user_objects())
+}
+
+fn usage_of(index: Oid) -> Usage {
+    let (root, since) = (root_of(index), xact::now() - USE_LASTS_US);
+    let is_watched = statistics::watch_index(root).is_some_and(|time| time <= since);
+    match was_scanned(root, since) {
+        true => Usage::Scanned,
+        false if is_watched => Usage::Unused,
+        false => Usage::Unknown,
+    }
 }
 
 /// Statements that have used the index of one partition will use that of any other.
