@@ -92,6 +92,22 @@ def test_a_cursor_of_a_migration_uses_indexes_and_misses_later_writes(bare, kind
     assert_like_heap(bare, kind, *before, *cursors, LARGE_WRITE, "DELETE FROM orders WHERE id = 8", "FETCH ALL early", "FETCH 50 late")
 
 
+@pytest.mark.slow(keep=["column-by_rows", "nothing-iceberg"])
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("migration", ["nothing", "column"])
+def test_a_cursor_that_starts_within_a_savepoint_outlives_its_rollback(bare, kind, migration):
+    queries = {
+        "sorted": "SELECT id, amount FROM orders ORDER BY amount, id",
+        "report": "SELECT customer, count(*) FROM orders GROUP BY 1 ORDER BY 1",
+        # The engine reads the rows that PostgreSQL has sent only after the rollback.
+        "mixed": "SELECT a.id FROM orders AS a, shops AS b, shops AS c WHERE a.shop = b.id AND b.id <> c.id",
+    }
+    cursors = [f"DECLARE {name} CURSOR FOR {query}" for name, query in queries.items()]
+    inner = ["SAVEPOINT a", "SAVEPOINT b", *(f"MOVE 5 {name}" for name in queries), "CREATE TABLE z (i int) USING iceberg"]
+    rollbacks = ["ROLLBACK TO b", "CREATE TABLE z (i int) USING iceberg", "ROLLBACK TO a"]
+    assert_like_heap(bare, kind, *MIGRATIONS.get(migration, []), *cursors, *inner, *rollbacks, "FETCH ALL sorted", "FETCH ALL report", "MOVE ALL mixed")
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_page_with_a_window_function_stops_early(bare, kind):
     page = "SELECT id, lag(amount) OVER (ORDER BY id) FROM orders ORDER BY id LIMIT 50"

@@ -279,6 +279,11 @@ impl Input {
         matches!(self.lock().progress, Progress::Arriving)
     }
 
+    /// Whether the input is complete and can be read repeatedly.
+    pub fn is_stored(&self) -> bool {
+        matches!(*self.lock(), State { progress: Progress::Complete, content: Content::Spooled { .. }, .. })
+    }
+
     /// Returns the schema, waiting until the input is opened.
     pub fn schema(&self) -> Result<SchemaRef, InputError> {
         let mut state = self.lock();

@@ -49,12 +49,13 @@ impl SessionInputs {
 
     /// Drops all inputs, as [`Self::remove`] does.
     pub fn clear(&self) {
-        self.clear_from(0);
+        self.map().retain(|_, input| !input.discard());
     }
 
-    /// Drops the inputs numbered `first` or higher, as [`Self::remove`] does.
-    pub fn clear_from(&self, first: u64) {
-        self.map().retain(|number, input| *number < first || !input.discard());
+    /// Drops the inputs numbered `first` or higher, as [`Self::remove`] does. Those that a query can read stay until the
+    /// transaction ends, because they may belong to a cursor from before the savepoint.
+    pub fn undo_from(&self, first: u64) {
+        self.map().retain(|number, input| *number < first || input.is_stored() || !input.discard());
     }
 
     /// Removes a discarded input after its last frame. An input that merely failed stays, so that the statement that

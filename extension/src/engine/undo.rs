@@ -41,6 +41,11 @@ impl Savepoint {
     pub fn id(&self) -> u32 {
         self.id
     }
+
+    /// Keeps a rollback from closing the streams up to this one.
+    pub fn keep_stream(&mut self, stream: u32) {
+        self.request.streams_from = stream.wrapping_add(1);
+    }
 }
 
 impl Session {

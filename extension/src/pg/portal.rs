@@ -37,6 +37,14 @@ pub fn runs_cursor(estate: *mut pg_sys::EState) -> bool {
     active().is_some_and(|portal| portal.has_name) && query().is_some_and(|query| query.estate == estate)
 }
 
+/// Returns the subtransaction to which the running cursor belongs, if there is one.
+pub fn subxact_of_cursor() -> Option<u32> {
+    active().filter(|portal| portal.has_name)?;
+    // SAFETY: there is an active portal.
+    let portal = unsafe { &*pg_sys::ActivePortal };
+    (!portal.queryDesc.is_null()).then_some(portal.createSubid)
+}
+
 /// Whether the running statement is a COPY TO of a table, rather than of a query.
 pub fn copies_table_out() -> bool {
     active().is_some_and(|portal| portal.command == pg_sys::CommandTag::CMDTAG_COPY) && {

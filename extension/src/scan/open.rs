@@ -26,7 +26,7 @@ use crate::{
         statistics::{self, Counter},
         xact,
     },
-    txn::joint,
+    txn::{joint, subxact},
     watermark,
 };
 
@@ -140,6 +140,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
         let response = if scope == Scope::Write { s.write_call(call) } else { call(s.connection()?) };
         response.map(|frame| (stream, frame.payload))
     })?;
+    subxact::note_stream(stream);
     node.stream.start(stream, schema, outputs, with_row_ids)?;
     if !embedded::is_used() {
         // After a missed cutover, a change of rows since the choice would have selected a state without the moved rows.

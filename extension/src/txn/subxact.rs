@@ -10,7 +10,7 @@ use pgrx::pg_sys;
 
 use crate::{
     engine::{session, undo::Savepoint},
-    pg::{locks, sequence, xact},
+    pg::{locks, portal, sequence, xact},
 };
 
 struct RowLock {
@@ -63,6 +63,16 @@ pub fn release_row_locks() -> Vec<pg_sys::Oid> {
 pub fn started(id: u32) {
     let start = session::with(|s| Savepoint::new(id, s));
     OPEN.with_borrow_mut(|open| open.push(start));
+}
+
+/// Records that a scan has just opened a stream. If a cursor is running, the stream outlives a rollback to any savepoint that
+/// the cursor outlives. Earlier streams are then left to their scans, which close them when their memory is freed.
+pub fn note_stream(stream: u32) {
+    if let Some(declared_in) = portal::subxact_of_cursor() {
+        OPEN.with_borrow_mut(|open| {
+            open.iter_mut().filter(|start| start.id() > declared_in).for_each(|start| start.keep_stream(stream));
+        });
+    }
 }
 
 /// Undoes the writes of an aborted subtransaction. Those of a released one now belong to its parent.
