@@ -514,7 +514,7 @@ pub struct Undo {
     pub writes: u32,
     /// Streams from this number on are closed.
     pub streams_from: u32,
-    /// Inputs from this number on are dropped.
+    /// Inputs from this number on are dropped, except complete ones that a query can read.
     pub inputs_from: u64,
 }
 
