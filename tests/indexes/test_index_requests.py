@@ -81,10 +81,7 @@ def test_ddl_and_the_status_during_an_outage(own_stack, gates, db, part, fault):
     t.both("CREATE INDEX @_id ON @ (id); CREATE INDEX @_both ON @ (id, n)")
     kill_engine(own_stack)
     db.execute("SELECT coldfront.ensure_attached()")
-    gate = getattr(gates, part)
-    getattr(gate, fault)()
-    # Closing spares a connection that a background request is just opening, and the engine would go on using it.
-    gate.hang()
+    getattr(getattr(gates, part), fault)()
     with within(4, "DROP INDEX and REINDEX"):
         t.both("REINDEX INDEX @_id")
         t.both("DROP INDEX @_id")

@@ -115,9 +115,9 @@ class Gate:
                 client, _ = listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._carry, args=(client,), daemon=True).start()
+            threading.Thread(target=self._carry, args=(client, listener), daemon=True).start()
 
-    def _carry(self, client: socket.socket) -> None:
+    def _carry(self, client: socket.socket, listener: socket.socket) -> None:
         """One connection, both directions, until either side ends it."""
         try:
             server = socket.create_connection(("127.0.0.1", self.target), timeout=10)
@@ -128,7 +128,9 @@ class Gate:
         with self._lock:
             self._pairs |= {client, server}
         try:
-            self._pump(client, server)
+            # If the gate has been closed since it accepted the connection, `_cut` may have missed it.
+            if self._listener is listener:
+                self._pump(client, server)
         except OSError:
             pass
         finally:
