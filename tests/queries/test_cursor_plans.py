@@ -92,6 +92,17 @@ def test_a_cursor_of_a_migration_uses_indexes_and_misses_later_writes(bare, kind
     assert_like_heap(bare, kind, *before, *cursors, LARGE_WRITE, "DELETE FROM orders WHERE id = 8", "FETCH ALL early", "FETCH 50 late")
 
 
+@pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
+def test_a_cursor_fetches_only_its_first_page_after_its_table_was_altered(bare, kind):
+    with trial(bare, kind) as db:
+        db.execute("SELECT * FROM orders ORDER BY id LIMIT 1; ALTER TABLE orders ADD x int")
+        db.execute("DECLARE c CURSOR FOR SELECT * FROM orders ORDER BY id")
+        for first, rows in (1, 100), (101, 900):
+            with bare.counting() as work:
+                assert [row[0] for row in db.execute(f"FETCH {rows} c")] == list(range(first, first + rows))
+            assert work.requests > 0 and work.queries == 0, first
+
+
 @pytest.mark.slow(keep=["column-by_rows", "nothing-iceberg"])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("migration", ["nothing", "column"])

@@ -438,7 +438,9 @@ unsafe extern "C-unwind" fn plan(
             && (lookup.is_some() || root.tuple_fraction() == 0.0)
     };
     let spare_rows = |most: f64| prices.map_or(most, |it| it.spare_rows(most));
+    let is_sorted_cursor = !order.is_empty() && early_stop::is_sorted_cursor(root);
     let plan = custom_scan::Plan {
+        is_sorted_cursor,
         awaits_all_writers: is_for_write
             && is_whole_statement
             && has_all_conditions
@@ -453,7 +455,7 @@ unsafe extern "C-unwind" fn plan(
         // Row locks, joins and policies may discard some rows.
         first_batch: match order.first() {
             None => 0,
-            Some(_) if early_stop::is_sorted_cursor(root) => spare_rows(CURSOR_BATCH) as i64,
+            Some(_) if is_sorted_cursor => spare_rows(CURSOR_BATCH) as i64,
             Some(_) => (2.0 * root.limit_tuples()).clamp(spare_rows(FEW_ROWS), 2.0 * TOP_N_ROWS_MAX) as i64,
         },
         sorts_heap_part: notes.sorts_heap_part,

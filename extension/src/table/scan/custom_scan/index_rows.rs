@@ -105,8 +105,9 @@ pub struct IndexRows {
     /// Whether the search has to read backward, if the index has the order of the scan.
     direction: Option<bool>,
     /// The number of rows that are fetched at once if the state [cannot be resumed](Reader::can_resume). A sorted query
-    /// asks for no more either, and LIMIT 1 would otherwise read the whole table after each ALTER TABLE.
-    early_rows: usize,
+    /// asks for no more either, and LIMIT 1 would otherwise read the whole table after each ALTER TABLE. A sorted cursor
+    /// has no such number, because its query can take over at any time.
+    early_rows: Option<usize>,
     /// Set if rows may have to be sorted.
     sort: Option<Comparator>,
     filter: Option<EarlyFilter>,
@@ -163,8 +164,9 @@ impl IndexRows {
             };
             let early = Vec::from_iter(plan.order.iter().map(|key| key.attribute).chain(tested.clone()));
             let early_rows = if plan.first_batch > 0 { plan.first_batch as usize } else { usize::MAX };
+            let can_resume = reader.can_resume();
             // A writer may be promised all rows at once, and completing them can fail.
-            let has_previews = filters && planned.previews_rows && !plan.is_fetched_again && reader.can_resume();
+            let has_previews = filters && planned.previews_rows && !plan.is_fetched_again && can_resume;
             if (filters || may_sort) && !has_previews {
                 reader.defer_parsing(&early);
             }
@@ -186,7 +188,7 @@ impl IndexRows {
                 search,
                 bitmap,
                 direction,
-                early_rows,
+                early_rows: (!plan.is_sorted_cursor && !can_resume).then_some(early_rows),
                 sort: may_sort.then(|| plan.comparator(node)),
                 memory: parent.child(c"coldfront index rows"),
                 prefetch_memory: None,
@@ -327,7 +329,7 @@ impl IndexRows {
         let is_known = known.map(|found| self.take(&self.prefetched.rows.clone(), [found])).is_some();
         match needs_all || self.direction.is_none() {
             true => self.fetch_all(self.direction.is_none()),
-            false if !self.reader.can_resume() => self.fetch_at_least(self.early_rows),
+            false if let Some(rows) = self.early_rows => self.fetch_at_least(rows),
             false => Ok(is_known || self.ranges.is_empty() || self.fetch_next()?),
         }
     }
