@@ -81,7 +81,7 @@ fn settle_real_tables() {
 fn pre_commit() -> Result<()> {
     bulk::commit(|| {
         delta::drain_after_ddl().and_then(|()| delta::drain_shared())?;
-        bulk::consumers::refuse_raw_writes()?;
+        bulk::consumers::before_commit()?;
         delta::drain::copy_on_write()?;
         table::indexes::upkeep::preparation::before_commit();
         commit_wait::before_commit();

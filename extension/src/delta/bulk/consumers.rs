@@ -128,7 +128,7 @@ pub fn refuse_raw_write(delta: pg_sys::Oid, source: &str, relation: &str) -> Res
 }
 
 /// Repeats that check before COMMIT. A cursor can have read a row before raw SQL removed it, and have changed it since.
-pub fn refuse_raw_writes() -> Result<()> {
+pub fn before_commit() -> Result<()> {
     if !session::with(|s| s.txn.has_raw_writes() && !s.txn.delta_writes().is_empty()) || mesh::is_member() {
         return Ok(());
     }
