@@ -18,7 +18,7 @@ pub fn rows_about<T>(
 ) -> Option<Vec<T>> {
     let source = Oid::from(catalog::relation_oid("coldfront", source));
     let (first, second) = (catalog::column_number(source, columns[0])?, catalog::column_number(source, columns[1])?);
-    let ancestors = std::iter::successors(Some(table), |relation| partition::parent(*relation));
+    let ancestors = partition::with_ancestors(table);
     let names: Vec<_> = ancestors.map(catalog::schema_and_name).collect();
     let rows = tuples::matching_all((source, Oid::INVALID), &[], snapshot, |row| {
         // SAFETY: the first two columns have the type name.

@@ -83,7 +83,7 @@ fn with_cold_rows(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
 fn all_with_cold_rows() -> Vec<pg_sys::Oid> {
     let is_usable = || !config::is_binary_upgrade() && installation::check_version().is_ok();
     let Some(entries) = registry::entries().filter(|_| is_usable()) else { return Vec::new() };
-    let root_of = |table| std::iter::successors(Some(table), |child| partition::parent(*child)).last();
+    let root_of = |table| partition::with_ancestors(table).last();
     let mut roots: Vec<_> = entries.iter().filter_map(|entry| root_of(entry.view())).collect();
     roots.sort_by_key(|root| root.to_u32());
     roots.dedup();

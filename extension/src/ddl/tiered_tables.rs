@@ -201,7 +201,7 @@ fn redirect_alter(plan: &mut Plan) {
 
 /// Examines the rows of a table that is about to become a partition somewhere below a tiered table.
 fn check_generated_values(parent: pg_sys::Oid, partition: pg_sys::Oid) {
-    let root = std::iter::successors(Some(parent), |table| partition::parent(*table)).last().unwrap_or(parent);
+    let root = partition::with_ancestors(parent).last().unwrap_or(parent);
     let is_own = |table| {
         matches!(catalog::relation_kind(table), b'r' | b'p')
             && privilege::owns_relation(table, privilege::current_user())

@@ -65,7 +65,7 @@ unsafe extern "C-unwind" fn show_tier(
 /// Returns the table that is tiered by partitions and has this heap table in its hot tier.
 fn table_of_hot_partition(relation: pg_sys::Oid) -> Option<Table> {
     // The tiered table is above its hot table, so a partition without a grandparent needs no look at the registry.
-    let ancestors = std::iter::successors(partition::parent(relation), |table| partition::parent(*table));
+    let ancestors = partition::with_ancestors(relation).skip(1);
     ancestors.skip(1).find_map(Table::of).filter(Table::has_hot_table)
 }
 

@@ -38,7 +38,7 @@ pub fn referring_columns(child: Rel<'_>, table: Oid, attributes: &[i16]) -> Vec<
     let list = unsafe { PgList::from_pg(pg_sys::RelationGetFKeyList(child.as_ptr())) };
     let keys = Vec::from_iter(list.iter_ptr().map(describe));
     // A foreign key names the table that it was declared for, whose partitions may number their columns differently.
-    let lineage = Vec::from_iter(std::iter::successors(Some(table), |table| partition::parent(*table)));
+    let lineage = Vec::from_iter(partition::with_ancestors(table));
     let names = Vec::from_iter(attributes.iter().map(|attribute| catalog::column_name(table, *attribute)));
     let mut found = Vec::new();
     for (target, pairs) in keys.into_iter().filter(|(target, _)| lineage.contains(target)) {

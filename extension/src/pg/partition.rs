@@ -35,6 +35,11 @@ pub fn parent(partition: pg_sys::Oid) -> Option<pg_sys::Oid> {
     }
 }
 
+/// Returns a relation, followed by the tables of which it is a partition at any level.
+pub fn with_ancestors(relation: pg_sys::Oid) -> impl Iterator<Item = pg_sys::Oid> {
+    std::iter::successors(Some(relation), |child| parent(*child))
+}
+
 /// Returns the direct partitions of a table.
 pub fn children(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     // SAFETY: the lookup accepts any OID, and the boundary turns an ERROR into an unwinding panic.

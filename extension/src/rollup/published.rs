@@ -48,7 +48,7 @@ pub fn is_withheld(table: Oid) -> bool {
         static KNOWN: inval::Cache<(), Rc<[Oid]>> = const { inval::Cache::new() };
     }
     let stored = KNOWN.with(|known| known.get((), || Some(stored_tables().into()))).unwrap_or_default();
-    let tree = || std::iter::successors(Some(table), |table| partition::parent(*table));
+    let tree = || partition::with_ancestors(table);
     // SAFETY: the lookup accepts any OID.
     let is_named = |table| !unsafe { pg_sys::GetRelationPublications(table) }.is_null();
     !stored.is_empty() && tree().any(|table| stored.contains(&table)) && !tree().any(is_named)

@@ -85,7 +85,7 @@ pub fn queries(tier: Tree<pg_sys::Query>) -> Vec<Tree<pg_sys::Query>> {
 
 /// Whether a table is a partition of another, at any depth.
 pub(super) fn is_below(partition: Oid, table: Oid) -> bool {
-    std::iter::successors(partition::parent(partition), |it| partition::parent(*it)).any(|it| it == table)
+    partition::with_ancestors(partition).skip(1).any(|it| it == table)
 }
 
 /// Maps the columns of a partitioned table to those of the foreign table of one of its partitions.

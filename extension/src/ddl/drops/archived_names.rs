@@ -72,7 +72,7 @@ fn may_have_been_archived(relation: pg_sys::Oid, is_drop: bool) -> bool {
     if !class.relispartition {
         return is_drop && class.relhastriggers && has_tiers();
     }
-    let mut ancestors = std::iter::successors(partition::parent(relation), |table| partition::parent(*table));
+    let mut ancestors = partition::with_ancestors(relation).skip(1);
     let Some((table, _)) = ancestors.find_map(|table| role(table).filter(|(_, role)| *role == Role::Hot)) else {
         return false;
     };

@@ -177,7 +177,7 @@ fn lock_dropped(roots: &[Object], cascades: bool) -> Vec<Object> {
         // Statements lock a parent before its partitions, and a table before its delta.
         new.sort_by_cached_key(|table| match catalog::schema_and_name(*table).0.as_str() {
             "coldfront_delta" => usize::MAX,
-            _ => std::iter::successors(Some(*table), |table| partition::parent(*table)).count(),
+            _ => partition::with_ancestors(*table).count(),
         });
         new.into_iter().for_each(locks::relation_xact);
     }

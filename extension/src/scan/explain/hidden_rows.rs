@@ -24,7 +24,7 @@ pub fn exist(table: &Table) -> bool {
     }
     let is_restricted = |user: pg_sys::Oid| {
         // A parent by inheritance may lack some of the columns.
-        let mut with_all_columns = std::iter::successors(Some(table.view()), |table| partition::parent(*table));
+        let mut with_all_columns = partition::with_ancestors(table.view());
         tables.iter().any(|table| privilege::has_row_security(*table, user))
             || !with_all_columns.any(|table| privilege::may_select_all_columns(table, user))
     };

@@ -135,7 +135,7 @@ fn moves(table: Oid) -> Option<Moves> {
 
 /// Whether a heap table is a partition that a pass will archive.
 pub(super) fn awaits_archiving(table: Oid) -> bool {
-    let ancestors = std::iter::successors(partition::parent(table), |child| partition::parent(*child));
+    let ancestors = partition::with_ancestors(table).skip(1);
     ancestors.skip(1).flat_map(partition::children).any(Table::is_cold_partition)
 }
 
