@@ -103,6 +103,27 @@ def test_a_cursor_fetches_only_its_first_page_after_its_table_was_altered(bare, 
             assert work.requests > 0 and work.queries == 0, first
 
 
+RENAME = "ALTER TABLE orders RENAME code TO label"
+DECLARE = "DECLARE c CURSOR FOR SELECT id FROM orders ORDER BY id"
+
+
+@pytest.mark.parametrize(
+    "steps, rows",
+    [
+        (["ALTER TABLE orders ADD x int", DECLARE, "FETCH 5 c"], 3000),
+        ([DECLARE, RENAME, "FETCH 5 c"], 1000),
+        ([DECLARE, "SAVEPOINT a", RENAME, "FETCH 5 c", "ROLLBACK TO a"], 3000),
+    ],
+    ids=["altered", "renamed", "rolled back"],
+)
+def test_a_cursor_misses_a_raw_write_between_two_fetches(bare, steps, rows):
+    with trial(bare, "iceberg") as db:
+        for step in steps:
+            db.execute(step)
+        db.execute("SELECT coldfront.raw_query('DELETE FROM ice.iceberg.orders WHERE id % 500 = 0')")
+        assert db.execute(f"FETCH {rows} c").fetchall() == [(id,) for id in range(6, rows + 6)]
+
+
 @pytest.mark.slow(keep=["column-by_rows", "nothing-iceberg"])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("migration", ["nothing", "column"])

@@ -213,6 +213,11 @@ impl Reader {
         self.state.own_changes.is_none()
     }
 
+    /// Whether a query that only reads could then take over.
+    pub fn can_hand_over(&self) -> bool {
+        self.state.outlasts_writes
+    }
+
     /// Whether a scan can be restricted to the files that a reply names. It reads the same ones only in a committed state.
     pub fn shares_files_with_scans(&self) -> bool {
         self.can_resume() && self.state.staged.is_empty()
@@ -295,7 +300,7 @@ impl Reader {
         request: &mut Seek,
         may_compute: bool,
     ) -> Result<Option<Answer>> {
-        if self.state.own_changes.is_some_and(|changes| changes != self.lake.own_changes()) {
+        if self.state.is_overtaken(&self.lake) {
             return Ok(None);
         }
         request.snapshot = match self.state.version {

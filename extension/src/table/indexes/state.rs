@@ -24,6 +24,8 @@ pub struct State {
     /// If the table is read in the engine's write transaction, the number of statements that have changed it.
     pub own_changes: Option<u32>,
     pub own_state: Option<OwnState>,
+    /// A query that only reads can still get this state after the transaction's next write.
+    pub outlasts_writes: bool,
     pub staged: Vec<u64>,
     /// The scans to which the version has yet to be announced.
     group: Option<usize>,
@@ -39,6 +41,7 @@ impl State {
             version: Version::Head,
             own_changes: None,
             own_state: None,
+            outlasts_writes: true,
             staged: view.inputs(),
             group: None,
         };
@@ -51,6 +54,8 @@ impl State {
                 && (!is_isolated || joint::version(table, snapshot)? == Version::Head);
             let source = table_source::source(table, is_isolated.then_some(snapshot))?;
             let own_state = session::with(|s| s.txn.own_state(table));
+            let is_named = |writes| session::with(|s| s.txn.sees_state_after(table, writes, snapshot.command()));
+            state.outlasts_writes = view.lake_writes.is_some_and(is_named);
             return Ok(is_current.then_some(Self { source, own_changes: Some(changes), own_state, ..state }));
         }
         state.source = table_source::source(table, Some(snapshot))?;
@@ -70,6 +75,12 @@ impl State {
             (version, _) => version,
         };
         Ok((state.version != Version::Empty).then_some(state))
+    }
+
+    /// Whether the transaction has changed the table since it chose a state with its own changes. Their number would not tell,
+    /// because a rollback to a savepoint lowers it.
+    pub fn is_overtaken(&self, lake: &Lake) -> bool {
+        self.own_changes.is_some() && self.own_state != session::with(|s| s.txn.own_state(&lake.cold.table))
     }
 
     pub fn target(&self, lake: &Lake, index: &Definition) -> Target {

@@ -106,7 +106,7 @@ pub struct IndexRows {
     direction: Option<bool>,
     /// The number of rows that are fetched at once if the state [cannot be resumed](Reader::can_resume). A sorted query
     /// asks for no more either, and LIMIT 1 would otherwise read the whole table after each ALTER TABLE. A sorted cursor
-    /// has no such number, because its query can take over at any time.
+    /// has no such number if its query can take over later.
     early_rows: Option<usize>,
     /// Set if rows may have to be sorted.
     sort: Option<Comparator>,
@@ -165,6 +165,7 @@ impl IndexRows {
             let early = Vec::from_iter(plan.order.iter().map(|key| key.attribute).chain(tested.clone()));
             let early_rows = if plan.first_batch > 0 { plan.first_batch as usize } else { usize::MAX };
             let can_resume = reader.can_resume();
+            let can_wait = can_resume || (plan.is_sorted_cursor && reader.can_hand_over());
             // A writer may be promised all rows at once, and completing them can fail.
             let has_previews = filters && planned.previews_rows && !plan.is_fetched_again && can_resume;
             if (filters || may_sort) && !has_previews {
@@ -188,7 +189,7 @@ impl IndexRows {
                 search,
                 bitmap,
                 direction,
-                early_rows: (!plan.is_sorted_cursor && !can_resume).then_some(early_rows),
+                early_rows: (!can_wait).then_some(early_rows),
                 sort: may_sort.then(|| plan.comparator(node)),
                 memory: parent.child(c"coldfront index rows"),
                 prefetch_memory: None,

@@ -41,7 +41,7 @@ pub struct Plan {
     pub sorts_heap_part: bool,
     /// The number of rows of each part that a sorted scan asks for at first.
     pub first_batch: i64,
-    /// The scan belongs to a sorted cursor, whose query may start late and still reads the state that it was declared in.
+    /// The scan belongs to a sorted cursor, which only reads.
     pub is_sorted_cursor: bool,
     pub seek: Option<SeekPlan>,
     /// The position of the condition that is [skipped](super::costly_condition) if an index proves it.
