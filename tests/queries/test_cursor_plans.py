@@ -8,6 +8,7 @@ import pytest
 import shop_tables
 from conftest import SCRATCH
 from forced_plans import explain, nodes, uses_cold_index
+from probe import fails
 from shop_tables import KINDS, ROWS, engine_rows, trial
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -103,7 +104,8 @@ def test_a_cursor_fetches_only_its_first_page_after_its_table_was_altered(bare, 
             assert work.requests > 0 and work.queries == 0, first
 
 
-RENAME = "ALTER TABLE orders RENAME code TO label"
+# This changes the Iceberg table, but none of its rows.
+DESCRIBE = """SELECT coldfront._lake_action('ice.iceberg.{}', 'set_properties', '{{"comment": "new"}}')"""
 DECLARE = "DECLARE c CURSOR FOR SELECT id FROM orders ORDER BY id"
 
 
@@ -111,10 +113,10 @@ DECLARE = "DECLARE c CURSOR FOR SELECT id FROM orders ORDER BY id"
     "steps, rows",
     [
         (["ALTER TABLE orders ADD x int", DECLARE, "FETCH 5 c"], 3000),
-        ([DECLARE, RENAME, "FETCH 5 c"], 1000),
-        ([DECLARE, "SAVEPOINT a", RENAME, "FETCH 5 c", "ROLLBACK TO a"], 3000),
+        ([DECLARE, DESCRIBE.format("orders"), "FETCH 5 c"], 3000),
+        ([DECLARE, "SAVEPOINT a", DESCRIBE.format("orders"), "FETCH 5 c", "ROLLBACK TO a"], 3000),
     ],
-    ids=["altered", "renamed", "rolled back"],
+    ids=["altered", "described", "rolled back"],
 )
 def test_a_cursor_misses_a_raw_write_between_two_fetches(bare, steps, rows):
     with trial(bare, "iceberg") as db:
@@ -122,6 +124,27 @@ def test_a_cursor_misses_a_raw_write_between_two_fetches(bare, steps, rows):
             db.execute(step)
         db.execute("SELECT coldfront.raw_query('DELETE FROM ice.iceberg.orders WHERE id % 500 = 0')")
         assert db.execute(f"FETCH {rows} c").fetchall() == [(id,) for id in range(6, rows + 6)]
+
+
+def test_a_cursor_misses_the_commits_of_others_after_its_transaction_has_changed_the_definition(bare):
+    with bare.connect(options="-c search_path=iceberg") as other, trial(bare, "iceberg") as db:
+        other.execute("CREATE TABLE events (id int PRIMARY KEY) USING iceberg; INSERT INTO events SELECT generate_series(1, 3000)")
+        other.execute("SELECT coldfront.drain('events')")
+        db.execute(DECLARE.replace("orders", "events"))
+        other.execute("SELECT coldfront.raw_query('DELETE FROM ice.iceberg.events WHERE id % 500 = 0')")
+        db.execute(DESCRIBE.format("events"))
+        assert db.execute("FETCH ALL c").fetchall() == [(id,) for id in range(1, 3001)]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_column_cannot_be_renamed_under_an_open_cursor(bare, kind):
+    rename = "ALTER TABLE orders RENAME shop TO store"
+    with trial(bare, kind) as db:
+        db.execute("DECLARE c CURSOR FOR SELECT id, shop FROM orders ORDER BY id; FETCH 5 c; SAVEPOINT a")
+        fails(db, rename, "55006")
+        db.execute("ROLLBACK TO a")
+        assert db.execute("FETCH 1000 c").fetchall() == [(id, id % 20) for id in range(6, 1006)]
+        db.execute(f"CLOSE c; {rename}")
 
 
 @pytest.mark.slow(keep=["column-by_rows", "nothing-iceberg"])

@@ -289,6 +289,15 @@ impl Transaction {
         })
     }
 
+    /// Like [`Self::changes_before`], for a scan that began when the transaction had made `writes`, if that is known. A later
+    /// change of the definition would make it read the latest state, with what others have committed since its snapshot.
+    pub fn changes_seen(&self, table: &TableRef, command: u32, writes: Option<u32>) -> u32 {
+        let own = self.dirty.iter().filter(|dirty| dirty.table == *table);
+        let changes = own.flat_map(|dirty| dirty.visible_from.iter().zip(&dirty.counts));
+        let later = changes.filter(|(from, count)| **from <= command && writes.is_some_and(|writes| **count > writes));
+        self.changes_before(table, command) - later.count() as u32
+    }
+
     /// Returns how many changes to a table are visible to a snapshot with this command ID.
     pub fn changes_before(&self, table: &TableRef, command: u32) -> u32 {
         let changes = self.dirty.iter().filter(|dirty| dirty.table == *table).flat_map(|dirty| &dirty.visible_from);

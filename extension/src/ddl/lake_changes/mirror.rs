@@ -16,7 +16,7 @@ use crate::{
     ddl::{affected_tables::has_tombstones, call::call, create_table::new_tables::is_new, layout::Layout},
     delta::{self, backlog, count_heap_part, stale_snapshot},
     engine::rewrite::{self, Rewrite},
-    error::{OrRaise, rewrite_notice},
+    error::{Error, OrRaise, rewrite_notice},
     mesh,
     pg::{catalog, compat, config, io, locks, xact},
     table::validation::for_each_cold_row,
@@ -201,6 +201,14 @@ fn redefine(table: pg_sys::Oid, changes: &[Change], is_obsolete: bool) -> Option
 
         catalog::with_relation(foreign_table, pg_sys::NoLock, |opened| opened.check_not_in_use(c"alter or truncate"));
         stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
+    }
+    // A cursor that reads an index opens the foreign table only later, and would ask its state of the lake for the new names.
+    if !renames.is_empty() && catalog::is_in_use(table) {
+        let message = format!(
+            "coldfront: cannot rename a column of {} because an active query uses it",
+            catalog::qualified_name(table)
+        );
+        Error::refused("55006", message, "Close the session's cursors on the table first.").raise();
     }
     let has_new_heap = changes.iter().any(|change| matches!(change, Change::Rewritten(_)));
     let flags = [is_obsolete, has_new_heap, has_tombstones(table)].map(Into::into);

@@ -100,7 +100,8 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             delta::refuse_direct_write(foreign_table, &plan.table, &plan.relation);
         }
         let delta = delta::of(foreign_table).filter(|_| !writes && plan.sql.reads_present(&plan.table));
-        let changes_before = session::with(|s| s.txn.changes_before(&plan.table, estate.snapshot().command()));
+        let began = nested.view.lake_writes.filter(|_| !writes && !nested.is_for_write);
+        let changes_before = session::with(|s| s.txn.changes_seen(&plan.table, estate.snapshot().command(), began));
         let table = ScanTable { name: plan.table.clone(), foreign_table, delta, visible_writes: None };
         let views = is_nested.then(|| vec![nested.view]);
         let mut scan_node = ScanNode::new(base, scan_plan.fdw_exprs(), plan.condition, vec![table], views);

@@ -50,7 +50,8 @@ impl State {
         session::with(|s| s.txn.refuse_changed_columns(table))?;
         let changes = lake.own_changes();
         if changes > 0 || session::with(|s| s.txn.has_created(table)) {
-            let is_current = session::with(|s| s.txn.changes_before(table, snapshot.command())) == changes
+            let is_current = session::with(|s| s.txn.changes_seen(table, snapshot.command(), view.lake_writes))
+                == changes
                 && (!is_isolated || joint::version(table, snapshot)? == Version::Head);
             let source = table_source::source(table, is_isolated.then_some(snapshot))?;
             let own_state = session::with(|s| s.txn.own_state(table));
