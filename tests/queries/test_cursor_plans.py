@@ -105,7 +105,7 @@ def test_a_cursor_fetches_only_its_first_page_after_its_table_was_altered(bare, 
 
 
 # This changes the Iceberg table, but none of its rows.
-DESCRIBE = """SELECT coldfront._lake_action('ice.iceberg.{}', 'set_properties', '{{"comment": "new"}}')"""
+DESCRIBE = """SELECT coldfront._set_lake_property('"ice"."iceberg"."{}"', 'comment', 'new')"""
 DECLARE = "DECLARE c CURSOR FOR SELECT id FROM orders ORDER BY id"
 
 
