@@ -16,7 +16,10 @@ use super::{
     combine::{aggregate, apply, cast, float_array, is_not_null, or_zero},
     quals,
 };
-use crate::pg::{catalog, functions, node, tree::Tree};
+use crate::pg::{
+    catalog, functions, node,
+    tree::{Tree, Walk},
+};
 
 /// An element of the state.
 struct Element {
@@ -58,8 +61,8 @@ pub struct Moments<'a> {
 }
 
 impl<'a> Moments<'a> {
-    /// Returns `None` for any other aggregate, and before the extension's objects have been updated. The call must have neither
-    /// DISTINCT nor ORDER BY.
+    /// Returns `None` for any other aggregate, for one with a subquery, and before the extension's objects have been
+    /// updated. The call must have neither DISTINCT nor ORDER BY.
     pub fn of(call: Tree<'a, Aggref>) -> Option<Self> {
         (call.aggfnoid().to_u32() < pg_sys::FirstGenbkiObjectId).then_some(())?;
         let (transition, finish) = catalog::aggregate_functions(call.aggfnoid())?;
@@ -68,6 +71,8 @@ impl<'a> Moments<'a> {
             pg_sys::F_FLOAT8_REGR_ACCUM => (c"_merge_comoments", &OF_TWO),
             _ => return None,
         };
+        // Each of the up to ten parts would get its own copy of a subquery, to be planned and run.
+        (!call.has_node(Tree::is::<pg_sys::SubLink>)).then_some(())?;
         let merge = functions::of_extension(name, &[FLOAT8ARRAYOID])?;
         let arguments = || -> Vec<_> { call.args().iter().map(|entry| cast(entry.expr().copy(), FLOAT8OID)).collect() };
         let filter = || call.aggfilter().map(Tree::copy);
