@@ -3,7 +3,7 @@
 //! `SELECT unnest(tags), count(*) FROM t GROUP BY 1` becomes `SELECT c, count(*) FROM (SELECT unnest(tags) AS c FROM t)
 //! GROUP BY 1`. PostgreSQL runs both alike, but only the second form can be pushed down or distributed over the tiers.
 
-use pgrx::pg_sys::{self, Query};
+use pgrx::pg_sys::Query;
 
 use super::{aggregation, distribute::is_grouped, input_query};
 use crate::pg::tree::{Kind, Step, Tree, Walk};
@@ -40,7 +40,7 @@ fn rewritten(original: Tree<Query>) -> Option<Tree<Query>> {
         query.limit_count(),
         query.limit_offset(),
     ];
-    if upper.into_iter().any(|part| part.has_node(Tree::is::<pg_sys::SubLink>)) {
+    if upper.into_iter().any(Walk::has_subplans) {
         return None;
     }
     let mut calls: Vec<Tree> = Vec::new();

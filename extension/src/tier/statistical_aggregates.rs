@@ -72,7 +72,7 @@ impl<'a> Moments<'a> {
             _ => return None,
         };
         // Each of the up to ten parts would get its own copy of a subquery, to be planned and run.
-        (!call.has_node(Tree::is::<pg_sys::SubLink>)).then_some(())?;
+        (!call.has_subplans()).then_some(())?;
         let merge = functions::of_extension(name, &[FLOAT8ARRAYOID])?;
         let arguments = || -> Vec<_> { call.args().iter().map(|entry| cast(entry.expr().copy(), FLOAT8OID)).collect() };
         let filter = || call.aggfilter().map(Tree::copy);
