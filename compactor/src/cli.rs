@@ -90,7 +90,7 @@ pub enum Task {
     Metadata,
     /// Remove unreferenced objects under the table's location
     Orphans,
-    /// Move files to where coldfront.offload() wants them, and publish the table
+    /// Move files to where coldfront.offload() wants them
     Offload,
 }
 

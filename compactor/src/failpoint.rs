@@ -15,7 +15,6 @@ pub const REMOVING: &str = "removing";
 pub const LISTED: &str = "listed";
 pub const COPIED: &str = "copied";
 pub const SWITCHED: &str = "switched";
-pub const PUBLISHED: &str = "published";
 
 pub async fn reach(name: &'static str) {
     coldfront_program::pause::at(VARIABLE, name).await;

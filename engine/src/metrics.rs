@@ -233,6 +233,9 @@ const STATUS_GAUGES: &[Described] = &[
     ("coldfront_status_unhealthy", &["database", "table"], "1 if the state is `failing`, `damaged` or `unreachable`"),
     ("coldfront_status_check_errors", &["database"], "Errors that `coldfront.check()` reports"),
     ("coldfront_status_check_warnings", &["database"], "Warnings that `coldfront.check()` reports"),
+    ("coldfront_published_age_seconds", &["database", "table"], "Age of the rows that other engines read"),
+    ("coldfront_published_bytes", &["database", "table"], "Size of the published files"),
+    ("coldfront_published_unhealthy", &["database", "table"], "1 unless the state is `ok` or `exporting`"),
     (STATUS_DUE, &["database"], "Unix time at which these gauges should next be renewed"),
 ];
 

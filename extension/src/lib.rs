@@ -12,6 +12,7 @@
 //! | `sqlfn` | functions called from SQL |
 //! | `dump`, `catalog_queries` | dumps and restores; what queries on the system catalogs return |
 //! | `ddl`, `worker` | utility statements; background workers |
+//! | `publishing` | the export of published tables |
 //! | `table` | the table access method of real tables |
 //! | `fdw`, `rollup` | the callbacks of the foreign data wrapper; rollups |
 //! | `pushdown` | the custom scan that runs an entire query in the engine |
@@ -43,6 +44,7 @@ mod hooks;
 mod legacy;
 mod mesh;
 mod pg;
+mod publishing;
 mod pushdown;
 mod rollup;
 mod scan;
@@ -95,6 +97,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     worker::login::init();
     worker::long_pass::init();
     worker::overdue::init();
+    worker::publishing::init();
     worker::restarts::init();
     worker::unused::init();
     engine::client::outage::init();

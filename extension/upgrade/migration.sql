@@ -148,9 +148,6 @@ BEGIN
                                                                  ('coldfront_base', t.foreign_table)));
     END IF;
 
-    -- The marks of runs decide which server publishes.
-    ALTER TABLE IF EXISTS coldfront.published_table
-        DROP COLUMN IF EXISTS mark_since, DROP COLUMN IF EXISTS watched_by, DROP COLUMN IF EXISTS published_by;
     ALTER TABLE IF EXISTS coldfront.newer_metadata
         DROP COLUMN IF EXISTS written_at, DROP COLUMN IF EXISTS dismissed_at;
 

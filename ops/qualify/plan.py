@@ -18,7 +18,7 @@ GROUPS = {
     "tables": (("ddl", "real_tables", "privileges", "twin"), 6, 3),
     "writes": (("transactions", "delta", "embedded", "failures", "maintenance"), 23, 3),
     "tiering": (("tiering", "sabotage"), 9, 3),
-    "recovery": (("recovery", "upgrades", "offloading"), 14, 2),
+    "recovery": (("recovery", "upgrades", "offloading", "publishing"), 20, 3),
     "neighbors": (("catalogs", "interop", "mesh", "replication", "operations"), 11, 2),
 }
 # These files are found by patterns, or are loaded by other programs.

@@ -1,37 +1,90 @@
-"""Reads a published table as an engine on another machine does, with nothing but its bucket."""
+"""Reads a published table as an engine on another machine does, with nothing but its location."""
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
+
+import duckdb
 import psycopg
+from bare import Bare
 from buckets import Store, bucket_and_key
 from cloud import KEY, REGION, SECRET
 from pyiceberg.table import StaticTable
 from rest_endpoint import new_duckdb
 
 
+def publish(db: psycopg.Connection, location: str, tables: str | None = None, more: str = "") -> list[str]:
+    """Returns the messages of the call, after its refresh. `tables` has names that are separated by commas."""
+    messages: list[str] = []
+
+    def note(notice: psycopg.errors.Diagnostic) -> None:
+        messages.append(notice.message_primary)
+
+    db.add_notice_handler(note)
+    try:
+        db.execute(f"CALL coldfront.publish(%s, %s{more and ', ' + more})", [location, tables and f"{{{tables}}}"])
+    finally:
+        db.remove_notice_handler(note)
+    return messages
+
+
+def new_directory(site: Bare, name: str = "lake") -> str:
+    """Returns a location that the server may write to, and which goes with the site."""
+    return str(site.run_dir / name)
+
+
 def location_of(db: psycopg.Connection, table: str) -> str:
-    return db.execute("SELECT published_location FROM coldfront.offload_status WHERE relation = %s::regclass", [table]).fetchone()[0]
+    query = "SELECT published_location FROM coldfront.published_tables WHERE to_regclass(relation) = %s::regclass"
+    return db.execute(query, [table]).fetchone()[0]
 
 
-def metadata_file(store: Store, location: str) -> str:
-    version = store.cloud.s3.get_object(**bucket_and_key(f"{location}/metadata/version-hint.text"))["Body"].read().decode()
-    return f"{location}/metadata/{version}.metadata.json"
+def read_object(store: Store | None, url: str) -> bytes:
+    """Here and below, `store` is None for a directory."""
+    return store.cloud.s3.get_object(**bucket_and_key(url))["Body"].read() if store else Path(url).read_bytes()
 
 
-def s3_properties(store: Store) -> dict[str, str]:
-    return {"s3.endpoint": store.cloud.url, "s3.access-key-id": KEY, "s3.secret-access-key": SECRET, "s3.region": REGION}
+def index_of(store: Store | None, location: str) -> dict:
+    return json.loads(read_object(store, f"{location}/publication.json"))
 
 
-def properties_of(store: Store, location: str) -> dict[str, str]:
-    return StaticTable.from_metadata(location, s3_properties(store)).properties
+def metadata_file(store: Store | None, location: str) -> str:
+    return f"{location}/metadata/v{int(read_object(store, f'{location}/metadata/version-hint.text'))}.metadata.json"
 
 
-def read_with_duckdb(store: Store, location: str, columns: str = "id, n, v") -> list[tuple]:
-    with new_duckdb() as reader:
+def s3_properties(store: Store | None) -> dict[str, str]:
+    return {"s3.endpoint": store.cloud.url, "s3.access-key-id": KEY, "s3.secret-access-key": SECRET, "s3.region": REGION} if store else {}
+
+
+def properties_of(store: Store | None, location: str) -> dict[str, str]:
+    return load(store, location).properties
+
+
+def load(store: Store | None, location: str) -> StaticTable:
+    """Takes the location of a table, or one of its metadata files."""
+    return StaticTable.from_metadata(location, s3_properties(store))
+
+
+def new_reader(store: Store | None) -> duckdb.DuckDBPyConnection:
+    reader = new_duckdb()
+    if store:
         reader.execute(f"CREATE SECRET (TYPE s3, KEY_ID '{KEY}', SECRET '{SECRET}', ENDPOINT '127.0.0.1:{store.cloud.port}', URL_STYLE 'path', USE_SSL false)")
+    return reader
+
+
+def read_with_duckdb(store: Store | None, location: str, columns: str = "id, n, v") -> list[tuple]:
+    with new_reader(store) as reader:
         return reader.execute(f"SELECT {columns} FROM iceberg_scan('{location}') ORDER BY id").fetchall()
 
 
-def read_with_pyiceberg(store: Store, location: str) -> list[tuple]:
-    table = StaticTable.from_metadata(location, s3_properties(store))
-    return sorted(tuple(row.values()) for row in table.scan(selected_fields=("id", "n", "v")).to_arrow().to_pylist())
+def read_with_pyiceberg(store: Store | None, location: str, columns: str = "id, n, v") -> list[tuple]:
+    names = columns.split(", ")
+    rows = load(store, location).scan(selected_fields=tuple(names)).to_arrow().to_pylist()
+    return [tuple(row[name] for name in names) for row in sorted(rows, key=lambda row: row["id"])]
+
+
+def assert_whole(db: psycopg.Connection, store: Store | None, table: str, columns: str = "id, n, v") -> None:
+    """Checks that both readers get the rows that PostgreSQL has now."""
+    location, expected = location_of(db, table), db.execute(f"SELECT {columns} FROM {table} ORDER BY id").fetchall()
+    assert read_with_duckdb(store, location, columns) == expected, f"DuckDB reads other rows of {table}"
+    assert read_with_pyiceberg(store, location, columns) == expected, f"PyIceberg reads other rows of {table}"

@@ -63,9 +63,9 @@ common/sessions.sql: _refuse_stray_lifecycle
 offload/policy.sql: _row_lifecycle
 rollups/refresh.sql: _is_stray_lifecycle _retention_start
 
-# The lake finds out that it is a copy or has moved, also from the marks in a bucket. The remedies are in higher layers.
+# The lake finds out that it is a copy or has moved, also from the marks at a location. The remedies are in higher layers.
 lake/local_copies.sql: _forget_lake_table make_independent
-lake/run_marks.sql: _ask_bucket _marks_bucket
+lake/run_marks.sql: _access_location_marks _marks_location
 lake/warehouse_log.sql: _needs_relocation
 offload/inheritance.sql: _warn_of_copied_server
 
@@ -79,9 +79,9 @@ delta/conflicts.sql: _protect_copy
 delta/unused_space.sql: _keep_computed_keys
 lake/write_locks.sql: _lock_row_positions
 
-# These share a rule with one higher feature, which owns it: what other engines may read, the size of a cold tier, and
+# These share a rule with one higher feature, which owns it: which tables may be published, the size of a cold tier, and
 # which files an erasure concerns.
-offload/publication.sql: _state_for_readers
+offload/policy.sql: _check_offload_publishing
 recovery/independence.sql: _ask_cold_size
 recovery/unused_files.sql: _erased_entries
 

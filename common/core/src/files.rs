@@ -46,9 +46,11 @@ pub enum Step {
     /// The response is `Batch` with an encoded [`Chunk`], or `End`.
     Next,
     Close,
+    /// Works on the location of published tables. The response depends on the action.
+    Publish(Box<crate::publishing::Request>),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Place {
     /// A URL or an absolute path. One that is read may have wildcards.
     pub path: Option<String>,

@@ -36,6 +36,7 @@ pub mod numeric;
 pub mod offload;
 pub mod partition;
 pub mod plan_choice;
+pub mod publishing;
 pub mod quote;
 pub mod ranges;
 pub mod redact;

@@ -77,6 +77,16 @@ pub fn decode(body: &[u8], scale: u8) -> Result<i128, NotDecimal> {
     Ok(if negative { -(value as i128) } else { value as i128 })
 }
 
+/// Returns the number of decimal places that a numeric shows. It is zero for NaN and the infinities.
+pub fn display_scale(body: &[u8]) -> u16 {
+    let header = u16::from_ne_bytes([body[0], body[1]]);
+    match header & SIGN_MASK {
+        SPECIAL => 0,
+        SHORT => header >> SHORT_SCALE_SHIFT & SHORT_SCALE_MAX,
+        _ => header & !SIGN_MASK,
+    }
+}
+
 /// Returns `digits × 10^exponent` if that is an integer and 64 bits suffice to compute it. Nearly all values qualify, and
 /// they avoid the slow division of 128-bit integers.
 fn short_value(mut digits: impl Iterator<Item = u16>, exponent: i32) -> Option<u64> {

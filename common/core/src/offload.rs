@@ -35,8 +35,6 @@ pub struct Age {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasedTable {
     pub objects: Vec<String>,
-    /// The objects of a publication that is newer than the erasure, and so has none of its rows.
-    pub published: Vec<String>,
     /// The first request after an erasure also looks for the objects that the server had given up before it.
     pub search: Option<Search>,
 }
@@ -74,10 +72,6 @@ pub struct Keeper {
 pub enum BucketRequest {
     /// Returns the [`Remains`] of each table. `server` names the lists of this server, and `used` has its keys.
     Remains { server: Option<String>, used: BTreeSet<String>, tables: Vec<ErasedTable> },
-    /// Returns the marks of the runs of one database, or null if they are missing or damaged.
-    ReadMarks { uuid: String },
-    /// Replaces those marks.
-    WriteMarks { uuid: String, text: String },
     /// Fails unless an object can be written, listed and read back.
     Probe,
     /// Reads a server's newest list, and returns its time in Unix milliseconds, or null if it has none.
@@ -86,13 +80,11 @@ pub enum BucketRequest {
     WriteList {
         server: String,
         time_ms: i64,
-        /// The published objects, which no stub file names.
-        published: Vec<String>,
         /// Describes the database to an administrator.
         database: String,
     },
     /// Returns the list that [`Self::WriteList`] would leave, without contacting the bucket.
-    Needed { published: Vec<String>, database: String },
+    Needed { database: String },
     /// Ends the last list of this server, whose backups still count.
     Leave { server: String },
     /// Declares that a server is gone. Returns false if it has never left a list.

@@ -10,7 +10,7 @@
 //!
 //! | Modules | Responsibility |
 //! |---|---|
-//! | `commit`, `verify` | building and rebasing snapshots; checks of a table's files |
+//! | `commit`, `publishing`, `verify` | building and rebasing snapshots; the objects of published tables; checks of a table's files |
 //! | `catalog`, `offload`, `write` | operations on either kind of catalog; the bucket behind the default warehouse; the table writer |
 //! | `embedded` | the embedded catalog's file layout, relocation and ownership |
 //! | `rest`, `deletes`, `vectors` | the REST client; delete files; vector indexes |
@@ -38,6 +38,7 @@ pub mod order;
 pub mod parquet;
 pub mod partition_schema;
 pub mod percent;
+pub mod publishing;
 pub mod read;
 pub mod rest;
 pub mod store;

@@ -67,8 +67,6 @@ pub struct Expected {
     pub rows: Option<u64>,
     /// The deletion vectors in the file, each of which has its own checksum.
     pub vectors: HashSet<Range<u64>>,
-    /// Whether this is a position delete file, whose rows have the paths of data files.
-    pub names_data_files: bool,
     /// Whether queries on the current snapshot need the file.
     pub is_current: bool,
     /// The table only remembers the file, which may have been removed.
@@ -78,7 +76,7 @@ pub struct Expected {
 impl Expected {
     pub fn small(path: &str, kind: Kind, is_current: bool) -> Self {
         let (path, vectors) = (path.to_owned(), HashSet::new());
-        Self { path, kind, bytes: None, rows: None, vectors, names_data_files: false, is_current, is_optional: false }
+        Self { path, kind, bytes: None, rows: None, vectors, is_current, is_optional: false }
     }
 
     /// Describes a data file or a delete file, without its deletion vectors.
@@ -87,8 +85,6 @@ impl Expected {
         Self {
             bytes: Some(entry.file_size_in_bytes()),
             rows: (entry.file_format() == DataFileFormat::Parquet).then(|| entry.record_count()),
-            names_data_files: entry.content_type() == DataContentType::PositionDeletes
-                && entry.data_file.content_offset().is_none(),
             ..Self::small(entry.file_path(), kind, is_current)
         }
     }

@@ -171,8 +171,6 @@ pub async fn empty_caches(connection: &mut PgConnection, target: &Target<'_>) ->
     let query = "SELECT coldfront._upkeep(jsonb_build_object('task', 'erase', 'uuid', $1::text)), coldfront._log_erasure($1, $2)";
     let erase = sqlx::query(query).bind(head.metadata.uuid().to_string()).bind(head.metadata.location());
     erase.execute(&mut *connection).await.during(format!("emptying the caches of {}", target.name))?;
-    let outdate = sqlx::query("SELECT coldfront._outdate_publication($1)").bind(&target.work.relation.reference);
-    outdate.execute(connection).await.during(format!("asking for a new publication of {}", target.name))?;
     Ok(())
 }
 

@@ -7,6 +7,7 @@ mod checks;
 mod columns;
 mod files;
 mod heaps;
+mod published;
 mod record;
 mod snapshots;
 mod waits;
@@ -125,11 +126,14 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
         report(&mut session, target, erased).await?;
     }
     let connection = &mut session.connection;
+    // The state of a publication has the bounds of its files, and is among the heaps. A location that fails stops no other step.
+    let published = published::purge(connection, table).await;
     heaps::rewrite(connection, table, &targets, settings).await?;
     for target in &targets {
         files::empty_caches(connection, target).await?;
     }
-    record::finish(connection, &targets).await?;
+    record::finish(connection).await?;
+    published?;
     let mut patience = Patience::new(false);
     for target in &targets {
         Indexes { table: target.name.clone(), with_keys: false }.complete(connection, &mut patience).await;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use coldfront_core::warehouse::stub_file::StubFile;
-use coldfront_program::bucket_lists;
 use sqlx::PgConnection;
 
 use super::{Target, columns};
@@ -37,20 +36,10 @@ pub async fn partitions(connection: &mut PgConnection, target: &Target<'_>, stat
     Ok(())
 }
 
-/// Ends the erasures of this session, and renews their publications. A bucket that fails is left to `check()`.
-pub async fn finish(connection: &mut PgConnection, targets: &[Target<'_>]) -> Result<()> {
+/// Ends the erasures of this session. A bucket that fails is left to `check()`.
+pub async fn finish(connection: &mut PgConnection) -> Result<()> {
     let doing = "recording the end of the erasure";
     sqlx::query("SELECT coldfront._finish_erasures()").execute(&mut *connection).await.during(doing)?;
-    for target in targets {
-        let query = "SELECT EXISTS (SELECT FROM coldfront.published_table WHERE iceberg_table = $1)";
-        let query = sqlx::query_scalar(query).bind(&target.work.relation.reference);
-        if query.fetch_one(&mut *connection).await.during(doing)? {
-            bucket_lists::renew(connection).await?;
-            if let Err(error) = Box::pin(offload::publish::run(connection, &target.work)).await {
-                tracing::warn!(table = target.name, "could not publish the table: {}", error.chain());
-            }
-        }
-    }
     sqlx::query("SELECT coldfront._follow_erasures(false)").execute(connection).await.during(doing)?;
     Ok(())
 }

@@ -101,6 +101,26 @@ fn day_of(time_ms: i64) -> NaiveDate {
     DateTime::from_timestamp_millis(time_ms).unwrap_or_default().date_naive()
 }
 
+/// Removes the objects of published tables that the server's own key could not. No backup needs them.
+async fn remove_published(
+    connection: &mut PgConnection,
+    stores: &Stores,
+    bucket: Option<&str>,
+    is_dry_run: bool,
+) -> Result<()> {
+    let query = sqlx::query_scalar("SELECT coldfront._undeletable_objects($1)").bind(bucket);
+    let urls: Vec<String> = query.fetch_all(&mut *connection).await.during("looking for published objects")?;
+    if is_dry_run {
+        urls.iter().for_each(output::line);
+    } else if !urls.is_empty() {
+        stores.remove_all(&urls).await?;
+        output::line(format!("removed {} objects that published tables no longer need", urls.len()));
+        let refresh = sqlx::query("SELECT coldfront._retry_removals()");
+        refresh.execute(connection).await.during("asking for a refresh of the published tables")?;
+    }
+    Ok(())
+}
+
 pub async fn run(args: &ExpireBucket, settings: &Settings) -> Result<()> {
     let mut connection = db::connect(settings).await?;
     let query = sqlx::query_scalar("SELECT coldfront._unix_ms(now())");
@@ -123,7 +143,7 @@ pub async fn run(args: &ExpireBucket, settings: &Settings) -> Result<()> {
         return Err(Error::usage(format!("this database has never offloaded to {url}; see coldfront.buckets")));
     }
     let stores = Arc::new(Stores::new(&lake, Profile::Batch));
-    let mut outcome = Ok(());
+    let mut outcome = remove_published(&mut connection, &stores, wanted, args.dry_run).await;
     for statement in state_horizon(&mut connection, wanted, args).await? {
         let url = statement.url.as_str();
         let result = expire(&mut connection, &Bucket { stores: &stores, url }, &statement, args).await;

@@ -1,10 +1,9 @@
-//! The task `offload` moves the files of a table to where its policy wants them, and publishes the table.
+//! The task `offload` moves the files of a table to where its policy wants them.
 //!
 //! It changes no snapshot, and so takes no lock on the table. Each step works from the files alone, so a second run
 //! completes one that was interrupted at any point. See `docs/internals/offloading.md`.
 
 pub mod expire_bucket;
-pub mod publish;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -78,11 +77,8 @@ pub async fn run(connection: &mut PgConnection, work: &Work<'_>, head: Loaded, i
     }
     let deadline = is_automatic.then(|| Instant::now() + TURN);
     let moved = perform(connection, work, rule.as_ref(), steps, deadline).await?;
-    let mut text = format!("{} files with {} bytes moved", moved.files, moved.bytes);
+    let text = format!("{} files with {} bytes moved", moved.files, moved.bytes);
     if !moved.is_incomplete {
-        if let Some(note) = publish::run(connection, work).await? {
-            text = format!("{text}, {note}");
-        }
         let note = sqlx::query("SELECT coldfront._note_offloaded($1, $2::uuid, $3)").bind(reference).bind(revision);
         note.bind(&head.metadata_location).execute(connection).await.during(doing)?;
     }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coldfront_core::{checksum, warehouse};
+use coldfront_core::{checksum, publishing, warehouse};
 use coldfront_lake::offload::layout;
 use coldfront_lake::store::{self, ErrorKind, ObjectUrl, Stores};
 use coldfront_lake::{LakeError, Result, embedded, percent};
@@ -138,6 +138,8 @@ pub fn has_protected_name(url: &str) -> bool {
         _ => !parsed.is_literal() || parsed.is_managed(),
     };
     is_reserved
+        || names.contains(&publishing::FILES)
+        || names.last() == Some(&publishing::INDEX)
         || (0..names.len()).any(|at| layout::is_reserved(&names[at..]) || names[at..].starts_with(&embedded::MARKS))
 }
 

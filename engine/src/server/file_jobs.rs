@@ -1,4 +1,4 @@
-//! The state of the COPY statements that read or write files. Dropping a job stops its thread.
+//! The state of the COPY statements and the refreshes that read or write files. Dropping a job stops its thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use coldfront_core::files::Chunk;
 use coldfront_core::frame::Failure;
+use coldfront_core::publishing::Written;
 use coldfront_core::sqlstate;
 use tempfile::NamedTempFile;
 
@@ -32,6 +33,32 @@ pub struct FileJob {
     pub input: Option<Arc<Input>>,
     pub writer: Option<Producer<()>>,
     pub chunks: Option<Producer<Chunk>>,
+    /// Takes the place of `writer` for the data files of a published table.
+    pub published: Option<Producer<Vec<Written>>>,
+}
+
+impl FileJob {
+    pub fn new(store: FileStore, path: String) -> Self {
+        Self {
+            store,
+            path,
+            files: [].into(),
+            temporary: None,
+            input: None,
+            writer: None,
+            chunks: None,
+            published: None,
+        }
+    }
+}
+
+/// After a failure, the client must not wait for room in the input's queue.
+pub struct AbortOnDrop(pub Arc<Input>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort("the file could not be written");
+    }
 }
 
 /// A thread that produces items until it ends or fails.

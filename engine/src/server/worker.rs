@@ -17,6 +17,7 @@ use super::pool::Opened;
 use super::scopes::Scopes;
 use super::session::Session;
 use super::streams::Streams;
+use crate::files::store::FileStore;
 use crate::request::Request;
 use crate::txn::Prepared;
 use crate::{duckdb, error, metrics as names};
@@ -27,6 +28,7 @@ pub struct Worker {
     pub scopes: Scopes,
     pub streams: Streams,
     pub file_jobs: HashMap<u64, FileJob>,
+    pub publishing_store: Option<FileStore>,
     pub opened: Option<Opened>,
     /// The metadata locations of the tables, for the next request.
     pub places: Vec<MetadataLocation>,
@@ -51,6 +53,7 @@ pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
         scopes,
         streams: Streams::default(),
         file_jobs: HashMap::new(),
+        publishing_store: None,
         opened: None,
         places: Vec::new(),
         tracked: HashMap::new(),

@@ -249,3 +249,12 @@ CREATE OR REPLACE FUNCTION coldfront._cutoff_of(p_schema text, p_table text) RET
           WHERE v.schema_name = p_schema AND v.table_name = p_table),
         (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table));
 $$;
+
+-- Returns a table and the tables that it is a partition or a child of, at any level.
+CREATE OR REPLACE FUNCTION coldfront._with_ancestors(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE line (relation) AS (SELECT p_table::oid
+                                       UNION
+                                       SELECT inhparent FROM line JOIN pg_inherits ON inhrelid = relation)
+    SELECT relation::regclass FROM line;
+$$;

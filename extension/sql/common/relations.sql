@@ -273,3 +273,7 @@ $$;
 -- Invalidates the cached plans of a relation, which depend on whether it has a delta.
 CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_forget_plans_wrapper';
+
+-- Whether row security applies to a role, or the relation stores a rollup whose source the role may not read.
+CREATE OR REPLACE FUNCTION coldfront._hides_rows_from(p_role oid, p_relation oid) RETURNS boolean
+    LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_hides_rows_from_wrapper';

@@ -56,10 +56,10 @@ GRANT EXECUTE ON ROUTINE coldfront.tier_table, coldfront.untier_table, coldfront
     coldfront._untier_at_once, coldfront._begin_untiering, coldfront._untier_step, coldfront.drain, coldfront.prewarm,
     coldfront.archive_status, coldfront._read_tiering_progress, coldfront._time_remaining,
     coldfront._read_stat_relations, coldfront._index_reports, coldfront.forget_tiering, coldfront.table_status,
-    coldfront.fill_columns, coldfront._bucket_bytes, coldfront._read_offload_status, coldfront._advise_offloading
-    TO PUBLIC;
+    coldfront.fill_columns, coldfront._bucket_bytes, coldfront._read_offload_status, coldfront._advise_offloading,
+    coldfront.publish, coldfront.unpublish, coldfront._read_published_tables TO PUBLIC;
 GRANT SELECT ON coldfront.tiering_progress, coldfront.stat_relations, coldfront.index_status, coldfront.status,
-    coldfront.offload_status TO PUBLIC;
+    coldfront.offload_status, coldfront.published_tables TO PUBLIC;
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
 -- Each session of a program calls this, whatever its role. For an ordinary one, it only adds checks.

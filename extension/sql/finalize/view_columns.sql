@@ -16,12 +16,30 @@ COMMENT ON COLUMN coldfront.status.in_bucket IS 'The part of "cold_size" that ha
 COMMENT ON COLUMN coldfront.offload_status.relation IS 'The table, or a partition that is tiered by rows';
 COMMENT ON COLUMN coldfront.offload_status.bucket IS 'Where its files belong, or NULL for the disk';
 COMMENT ON COLUMN coldfront.offload_status.older_than IS 'The age that all rows of a file must have';
-COMMENT ON COLUMN coldfront.offload_status.publish IS 'How often a snapshot is published';
+COMMENT ON COLUMN coldfront.offload_status.publish IS 'How often it is refreshed, if it is published';
 COMMENT ON COLUMN coldfront.offload_status.local_bytes IS 'The current data files that are on the disk';
 COMMENT ON COLUMN coldfront.offload_status.bucket_bytes IS 'The current data files that are in a bucket';
 COMMENT ON COLUMN coldfront.offload_status.published_location IS 'The location to give other engines';
-COMMENT ON COLUMN coldfront.offload_status.published_at IS 'When a new snapshot was last published';
+COMMENT ON COLUMN coldfront.offload_status.published_at IS 'The time of the rows that they read';
 COMMENT ON COLUMN coldfront.offload_status.trouble IS 'Why files do not move or the table is not published, or NULL';
+
+COMMENT ON COLUMN coldfront.published_tables.location IS 'The location that was passed to publish()';
+COMMENT ON COLUMN coldfront.published_tables.relation IS 'The name of the table';
+COMMENT ON COLUMN coldfront.published_tables.published_location IS
+    'The location of this table, which is what other engines are given';
+COMMENT ON COLUMN coldfront.published_tables.every IS 'How often the location is refreshed';
+COMMENT ON COLUMN coldfront.published_tables.state IS
+    '"ok", "exporting", "late", "failed", "missing", "withdrawn" or "inherited"';
+COMMENT ON COLUMN coldfront.published_tables.refreshed_at IS 'The time of the rows that other engines read';
+COMMENT ON COLUMN coldfront.published_tables.snapshot IS
+    'The ID of the Iceberg snapshot, which is the number of the last refresh that changed it';
+COMMENT ON COLUMN coldfront.published_tables.row_count IS 'The rows in that snapshot';
+COMMENT ON COLUMN coldfront.published_tables.bytes IS 'The size of its files';
+COMMENT ON COLUMN coldfront.published_tables.adjusted_rows IS
+    'The rows in which a value was changed to fit its Iceberg type';
+COMMENT ON COLUMN coldfront.published_tables.progress IS
+    'The percentage that an export of several steps has written, or NULL';
+COMMENT ON COLUMN coldfront.published_tables.trouble IS 'Why the state is neither "ok" nor "exporting", or NULL';
 
 COMMENT ON COLUMN coldfront.buckets.url IS 'The bucket and the path in it';
 COMMENT ON COLUMN coldfront.buckets.server IS 'The name of this server''s lists';

@@ -4,7 +4,7 @@
 -- runs with the same _owner_id() share one file. A beat is committed in coldfront.server_run before it is written, so
 -- after a restart or a crash the database knows every mark. One that it does not know comes from another server.
 --
--- A database with the default warehouse shares only what it publishes, and leaves its marks in that bucket.
+-- A database without tables in a shared lake shares only what it publishes, and leaves its marks at such a location.
 
 CREATE OR REPLACE FUNCTION coldfront._run_id() RETURNS text
     LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_run_id_wrapper';
@@ -40,7 +40,7 @@ CREATE OR REPLACE FUNCTION coldfront._watches_marks() RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN coldfront._mark_interval() > '0' AND NOT pg_is_in_recovery()
-       AND (coldfront._lake_is_shared() OR coldfront._marks_bucket() IS NOT NULL);
+       AND (coldfront._lake_is_shared() OR coldfront._marks_location() IS NOT NULL);
 END
 $$;
 
@@ -52,7 +52,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._leaves_marks() RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._watches_marks() AND (coldfront._owns_any_table() OR NOT coldfront._lake_is_shared());
+    SELECT coldfront._watches_marks() AND (coldfront._owns_any_table() OR coldfront._marks_location() IS NOT NULL);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._this_run() RETURNS coldfront.server_run
@@ -69,9 +69,8 @@ DECLARE
     v_ref  text;
     v_left bigint;
 BEGIN
-    IF NOT coldfront._lake_is_shared() AND coldfront._marks_bucket() IS NOT NULL THEN
-        RETURN coldfront._ask_bucket(coldfront._marks_bucket(), v_file || jsonb_build_object(
-            'action', CASE WHEN p_text IS NULL THEN 'read_marks' ELSE 'write_marks' END, 'text', p_text)) #>> '{}';
+    IF coldfront._marks_location() IS NOT NULL THEN
+        RETURN coldfront._access_location_marks((v_file ->> 'uuid')::uuid, p_text);
     ELSIF coldfront._lake_is_embedded() THEN
         RETURN coldfront._upkeep(v_file || jsonb_build_object(
             'task', CASE WHEN p_text IS NULL THEN 'owner' ELSE 'set_owner' END, 'owner', p_text)) #>> '{}';

@@ -23,15 +23,6 @@ BEGIN
 END
 $$;
 
--- Returns a table and the tables that it is a partition or a child of, at any level.
-CREATE OR REPLACE FUNCTION coldfront._with_ancestors(p_table regclass) RETURNS SETOF regclass
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH RECURSIVE line (relation) AS (SELECT p_table::oid
-                                       UNION
-                                       SELECT inhparent FROM line JOIN pg_inherits ON inhrelid = relation)
-    SELECT relation::regclass FROM line;
-$$;
-
 -- Returns the relations that hold or show what is derived from the rows of a table: itself, its partitions and parts,
 -- and the rollups that read any of them, with their own.
 CREATE OR REPLACE FUNCTION coldfront._erased_relations(p_table regclass) RETURNS SETOF regclass
@@ -91,9 +82,11 @@ BEGIN
             USING ERRCODE = '42501',
                   HINT = format('The table''s owner can run CALL coldfront.erase_deleted_rows(%L);', p_table);
     ELSIF NOT EXISTS (SELECT FROM coldfront._erased_entries(p_table) AS v
-                       WHERE coldfront._view_of(v) = ANY (coldfront._relation_tree(p_table))) THEN
-        RAISE EXCEPTION 'coldfront: % is neither an Iceberg table nor a tiered table', p_table
-            USING ERRCODE = '42809', HINT = 'Such tables are listed in coldfront.tiered_views.';
+                       WHERE coldfront._view_of(v) = ANY (coldfront._relation_tree(p_table)))
+          AND NOT EXISTS (SELECT FROM coldfront._erased_publications(p_table)) THEN
+        RAISE EXCEPTION 'coldfront: % is neither an Iceberg table nor a tiered table, and is not published', p_table
+            USING ERRCODE = '42809',
+                  HINT = 'Such tables are listed in coldfront.tiered_views and coldfront.published_tables.';
     END IF;
     PERFORM coldfront._refuse_adopted(v) FROM coldfront._erased_entries(p_table) AS v;
     -- Its capture table and its detached partitions have copies of rows, and it pins a snapshot.
@@ -174,7 +167,7 @@ DECLARE
 BEGIN
     -- A partitioned table includes its partitions, and a table with its own Iceberg table includes its foreign table.
     FOR v_table IN SELECT c.oid FROM pg_class AS c
-                    WHERE c.oid = ANY (v_tables) AND NOT c.relispartition AND c.relkind IN ('r', 'p')
+                    WHERE c.oid = ANY (v_tables) AND NOT c.relispartition AND c.relkind IN ('r', 'p', 'm')
                     UNION
                    SELECT coldfront._foreign_table(v.foreign_table) FROM coldfront._erased_entries(p_table) AS v
                     ORDER BY 1 LOOP
@@ -188,7 +181,11 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._erased_heaps(p_table regclass) RETURNS TABLE (heap regclass, bytes bigint)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT r, pg_total_relation_size(r)
-      FROM (SELECT r FROM coldfront._erased_relations(p_table) AS r JOIN pg_class ON oid = r WHERE relkind = 'r'
+      FROM (SELECT r FROM coldfront._erased_relations(p_table) AS r JOIN pg_class ON oid = r WHERE relkind IN ('r', 'm')
+            UNION ALL
+            -- The state of a published table has the bounds of its files, and errors that can quote rows.
+            SELECT unnest('{coldfront.publish_table, coldfront.publish_object}'::regclass[])
+             WHERE EXISTS (SELECT FROM coldfront._erased_publications(p_table))
             UNION ALL
             SELECT unnest('{coldfront.lake_summary, coldfront.key_check, pg_statistic, '
                           'pg_statistic_ext_data}'::regclass[])) AS h (r);
@@ -211,14 +208,18 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
     UNION ALL
     SELECT coldfront._former_warehouse_limits(p_table)
     UNION ALL
-    SELECT format('%s keeps the objects of earlier states, also published ones, for as long as backups need them, and '
-                  'until coldfront-compactor expire-bucket has run', url)
+    SELECT format('%s keeps the objects of earlier states for as long as backups need them, and until '
+                  'coldfront-compactor expire-bucket has run', url)
       FROM coldfront.offload_bucket
     UNION ALL
-    SELECT format('other engines still read the deleted rows of %s, because it could not be published again; '
-                  'coldfront.check() has the remedy', coldfront._view_of(e))
-      FROM coldfront._erased_entries(p_table) AS e JOIN coldfront.published_table AS t USING (iceberg_table)
-     WHERE t.erased_at IS NOT NULL AND t.publication IS NOT NULL
+    SELECT format('another server publishes %s at %s, so repeat the erasure there', coldfront._published_name(t), url)
+      FROM coldfront._erased_publications(p_table) AS t
+     WHERE id NOT IN (SELECT id FROM coldfront._own_erased_publications(p_table))
+    UNION ALL
+    SELECT format('%s could not be exported again, so other engines cannot read it at %s until a refresh succeeds',
+                  coldfront._published_name(t), url)
+      FROM coldfront._own_erased_publications(p_table) AS t
+     WHERE metadata IS NULL AND failure IS NOT NULL
     UNION ALL
     SELECT format('the manifests of %s keep values of a dropped column, by which some files are partitioned; '
                   'coldfront.check() has the remedy', coldfront._view_of(v))

@@ -43,10 +43,7 @@ CREATE OR REPLACE FUNCTION coldfront._begin_erasure(p_table oid, p_ref text, p_u
         ON CONFLICT (table_uuid, place) DO UPDATE SET (is_searched, checked_at) = (false, NULL);
     INSERT INTO coldfront.erased_object
     SELECT p_uuid, b.url, o.url, now()
-      FROM (SELECT unnest(p_objects)
-            UNION
-            SELECT value FROM coldfront.published_table, jsonb_each_text(publication -> 'objects')
-             WHERE iceberg_table = p_ref) AS o (url)
+      FROM unnest(p_objects) AS o (url)
       JOIN coldfront.offload_bucket AS b ON starts_with(o.url, b.url || '/')
         ON CONFLICT DO NOTHING;
 $$;
@@ -72,10 +69,6 @@ CREATE OR REPLACE FUNCTION coldfront._erased_table(p coldfront.erasure_remnant) 
     SELECT jsonb_build_object(
                'objects', ARRAY(SELECT url FROM coldfront.erased_object
                                  WHERE (table_uuid, place) = (p.table_uuid, p.place)),
-               'published', ARRAY(SELECT value FROM coldfront._erasure_entry(e)
-                                                    JOIN coldfront.published_table AS t USING (iceberg_table),
-                                                    jsonb_each_text(t.publication -> 'objects')
-                                   WHERE t.erased_at IS NULL),
                'search', CASE WHEN NOT p.is_searched THEN jsonb_build_object(
                    'uuids', e.table_uuid || ARRAY(
                        SELECT r.place FROM coldfront.erasure_remnant AS r
@@ -112,9 +105,7 @@ BEGIN
            SET (is_searched, checked_at, has_failed, keepers) = (true, now(), false, v.keepers),
                is_used = EXISTS (SELECT unnest(v.urls)
                                  INTERSECT
-                                 SELECT p.url || '/' || jsonb_array_elements_text(v_used)
-                                 EXCEPT
-                                 SELECT coldfront._published_objects())
+                                 SELECT p.url || '/' || jsonb_array_elements_text(v_used))
          WHERE (table_uuid, place) = (v.uuid, p.url);
         DELETE FROM coldfront.erasure_remnant WHERE (table_uuid, place) = (v.uuid, p.url) AND v.urls = '{}';
     END LOOP;

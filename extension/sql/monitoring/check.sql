@@ -59,8 +59,8 @@ BEGIN
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
     FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'buckets',
-                                  'copies', 'tables', 'tiering', 'files', 'indexes', 'restore', 'limits', 'scale',
-                                  'roles', 'privileges', 'publications', 'replication', 'mesh', 'durability',
+                                  'published', 'copies', 'tables', 'tiering', 'files', 'indexes', 'restore', 'limits',
+                                  'scale', 'roles', 'privileges', 'publications', 'replication', 'mesh', 'durability',
                                   'topology', 'engine', 'space', 'clock', 'overdue', 'erasures'] LOOP
         BEGIN
             FOR severity, part, problem, remedy IN

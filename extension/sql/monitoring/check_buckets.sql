@@ -135,17 +135,5 @@ BEGIN
         RETURN QUERY SELECT * FROM coldfront._check_own_list(v);
         RETURN QUERY SELECT * FROM coldfront._check_survey(v) WHERE NOT pg_is_in_recovery();
     END LOOP;
-    RETURN QUERY
-        SELECT 'warning',
-               format('%I.%I is not published, because %s%s', e.schema_name, e.table_name,
-                      coldfront._shown_error(e.schema_name, e.table_name, t.obstacle),
-                      CASE WHEN t.is_displaced THEN '. ' || coldfront._origin_advice() END),
-               CASE WHEN t.is_displaced THEN coldfront._origin_remedy()
-                    ELSE 'coldfront-compactor run --task offload --table '
-                         || coldfront._shell_quote(format('%I.%I', e.schema_name, e.table_name)) END
-          FROM coldfront.published_table AS t JOIN coldfront.tiered_views AS e USING (iceberg_table),
-               coldfront._offload_policy(coldfront._view_of(e)) AS p
-         WHERE p.publish IS NOT NULL AND t.obstacle IS NOT NULL AND NOT pg_is_in_recovery()
-           AND (t.is_displaced OR now() - coalesce(t.published_at, p.changed_at) > 3 * p.publish + interval '1 hour');
 END
 $$;

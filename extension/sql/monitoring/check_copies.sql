@@ -25,7 +25,7 @@ BEGIN
     RETURN QUERY SELECT 'warning',
                         format('clones of this server cannot notice it, because its mark could not be written: %s. '
                                'Let the storage credentials read and write %s', error,
-                               coalesce(coldfront._marks_bucket() || '/runs', 'the warehouse')),
+                               coalesce(coldfront._marks_location() || '/runs', 'the warehouse')),
                         'SELECT * FROM coldfront.check();'
                    FROM coldfront._this_run()
                   WHERE error IS NOT NULL AND p_wait IS NOT NULL AND coldfront._leaves_marks();

@@ -105,18 +105,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_erased_places() RETURNS TABLE (probl
      ORDER BY name, r.place;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._check_erased_publications() RETURNS TABLE (problem text, remedy text)
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('other engines still read the rows of %s that were erased on %s, at %s%s', name,
-                  (t.erased_at AT TIME ZONE 'UTC')::date, t.publication ->> 'location',
-                  ', because ' || coldfront._shown_error(v.schema_name, v.table_name, t.obstacle)),
-           'coldfront-compactor run --task offload --table ' || coldfront._shell_quote(name)
-      FROM coldfront.published_table AS t JOIN coldfront.tiered_views AS v USING (iceberg_table),
-           format('%I.%I', v.schema_name, v.table_name) AS name
-     WHERE t.erased_at IS NOT NULL AND t.publication IS NOT NULL
-     ORDER BY name;
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._check_erased_standbys() RETURNS TABLE (problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('%s has not replayed the erasure of %s, and still has the rows in its files and its cache. %s',
@@ -157,7 +145,6 @@ BEGIN
          WHERE coldfront._is_unfinished(e)
            AND NOT EXISTS (SELECT FROM pg_stat_activity AS a WHERE (a.pid, a.backend_start) = (e.pid, e.backend_start))
          GROUP BY call;
-    RETURN QUERY SELECT 'warning', * FROM coldfront._check_erased_publications();
     RETURN QUERY SELECT 'warning', * FROM coldfront._check_erased_places();
 END
 $$;

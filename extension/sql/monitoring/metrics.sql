@@ -59,8 +59,8 @@ CREATE OR REPLACE FUNCTION coldfront._compactor_gauges(p_tasks text[])
      GROUP BY 2;
 $$;
 
--- Returns coldfront.status and the number of problems that check() finds. Unlike the other gauges, these take requests
--- to the lake. An unknown figure has no series.
+-- Returns coldfront.status, coldfront.published_tables and the number of problems that check() finds. Unlike the other
+-- gauges, these take requests to the lake. An unknown figure has no series.
 CREATE OR REPLACE FUNCTION coldfront._status_gauges()
     RETURNS TABLE (metric text, relation text, state text, value float8)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -74,6 +74,14 @@ CREATE OR REPLACE FUNCTION coldfront._status_gauges()
                AS g (name, value)
      -- JSON has no number for an infinite hot period.
      WHERE g.value IS NOT NULL AND g.value <> 'Infinity'
+    UNION ALL
+    -- A table can be at several locations, of which the worst counts.
+    SELECT 'coldfront_published_' || g.name, p.relation, '', max(g.value)
+      FROM coldfront.published_tables AS p,
+           LATERAL (VALUES ('age_seconds', extract(epoch FROM now() - refreshed_at)::float8), ('bytes', bytes),
+                           ('unhealthy', (p.state NOT IN ('ok', 'exporting'))::integer)) AS g (name, value)
+     WHERE g.value IS NOT NULL
+     GROUP BY g.name, p.relation
     UNION ALL
     SELECT format('coldfront_status_check_%ss', severity), '', '', count(c.part)
       FROM unnest('{error, warning}'::text[]) AS s (severity)

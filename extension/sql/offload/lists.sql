@@ -11,11 +11,6 @@ CREATE OR REPLACE FUNCTION coldfront._can_list() RETURNS boolean
     SELECT coldfront._embedded_warehouse() IS NOT DISTINCT FROM coldfront._default_warehouse();
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._published_objects() RETURNS SETOF text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT value FROM coldfront.published_table, jsonb_each_text(publication -> 'objects');
-$$;
-
 -- With the host and the directory, this tells an administrator whose list it is.
 CREATE OR REPLACE FUNCTION coldfront._lister_description() RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -74,7 +69,7 @@ CREATE OR REPLACE FUNCTION coldfront._note_bucket_error(p_url text, p_message te
     SELECT coldfront._leave_failing_bucket(p_url);
 $$;
 
--- Whether a stub file or a publication names an object in a bucket. This sends no request to the bucket.
+-- Whether a stub file names an object in a bucket. This sends no request to the bucket.
 CREATE OR REPLACE FUNCTION coldfront._needs_bucket(p_url text) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -187,7 +182,6 @@ BEGIN
                                  THEN NOT EXISTS (SELECT FROM coldfront._tables_to_offload(NULL)) END;
             v_survey := coldfront._ask_bucket(v.url, jsonb_build_object(
                 'action', 'write_list', 'server', v.server, 'time_ms', coldfront._unix_ms(v.planned_at),
-                'published', ARRAY(SELECT coldfront._published_objects()),
                 'database', coldfront._lister_description()));
             -- Otherwise this server would seem to have gone silent, and its last list would be kept.
             IF v_survey ->> 'used_objects' = '0' AND v_survey ->> 'write_error' IS NULL AND v_is_settled
@@ -212,8 +206,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._needed_objects(p_url text) RETURNS jsonb
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._ask_bucket(p_url, jsonb_build_object('action', 'needed',
-                                                           'database', coldfront._lister_description(),
-                                                           'published', ARRAY(SELECT coldfront._published_objects())));
+                                                           'database', coldfront._lister_description()));
 $$;
 
 -- Ends the last list and the horizon of a server in all buckets.

@@ -7,7 +7,7 @@ CREATE OR REPLACE PROCEDURE coldfront.offload(bucket text, relation regclass DEF
 COMMENT ON PROCEDURE coldfront.offload IS
     'Moves the data files of all tables, or of "relation", to a bucket, now and from now on. If "bucket" is NULL, it '
     'brings them back. Files stay on the disk if they are smaller than "min_size", or have rows that are not '
-    '"older_than". With "publish", other engines can read a snapshot in the bucket that is renewed this often';
+    '"older_than". With "publish", the tables are also published in the bucket, and refreshed this often';
 
 -- Replaces a data file with a stub file, or with NULL removes the stub file of one that has returned.
 CREATE OR REPLACE FUNCTION coldfront._switch_file(p_file text, p_stub jsonb) RETURNS bigint
@@ -236,10 +236,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: min_size must be a size such as 4 MB' USING ERRCODE = '22023';
     ELSIF p.older_than NOT BETWEEN '0' AND '1000 years' THEN
         RAISE EXCEPTION 'coldfront: older_than must be between zero and 1000 years' USING ERRCODE = '22023';
-    ELSIF p.publish NOT BETWEEN '1 second' AND '1 year' THEN
-        RAISE EXCEPTION 'coldfront: publish must be between one second and one year' USING ERRCODE = '22023';
-    ELSIF p.bucket IS NULL AND coalesce(p.older_than, p.publish) IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: older_than and publish need a bucket' USING ERRCODE = '22023';
+    ELSIF p.bucket IS NULL AND p.older_than IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: older_than needs a bucket' USING ERRCODE = '22023';
     ELSIF v_table IS NOT NULL
           AND NOT EXISTS (SELECT FROM pg_class WHERE oid = v_table AND relkind IN ('r', 'p') AND relpersistence = 'p')
           AND NOT EXISTS (SELECT FROM coldfront._offloaded_entries(v_table)) THEN
@@ -260,13 +258,15 @@ $$;
 
 -- Tests the bucket and records the policy. Returns the time of that change, or NULL after a dry run.
 CREATE OR REPLACE FUNCTION coldfront._set_offload_policy(p_bucket text, p_table regclass, p_older_than interval,
-                                                         p_publish interval, p_min_size text, p_dry_run boolean)
+                                                         p_publish interval, p_min_size text, p_dry_run boolean,
+                                                         p_caller oid)
     RETURNS timestamptz LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v coldfront.offload_policy := (coalesce(p_table, 0), coldfront._bucket_url(p_bucket), p_older_than, p_publish,
+    v coldfront.offload_policy := (coalesce(p_table, 0), coldfront._bucket_url(p_bucket), p_older_than,
                                    pg_size_bytes(p_min_size), gen_random_uuid(), clock_timestamp());
 BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._await_relocation(), coldfront._check_offload_policy(v);
+    PERFORM coldfront._check_offload_publishing(p_caller, v.bucket, p_table, p_publish);
     IF p_dry_run IS NULL THEN
         RAISE EXCEPTION 'coldfront: dry_run must not be null' USING ERRCODE = '22004';
     ELSIF v.bucket IS NOT NULL THEN
@@ -283,8 +283,6 @@ BEGIN
                                   THEN (coldfront._policy_holders(p_table))[2:2] END)
         OR p.relation <> 0 AND NOT EXISTS (SELECT FROM pg_class WHERE oid = p.relation);
     INSERT INTO coldfront.offload_policy VALUES (v.*);
-    UPDATE coldfront.published_table SET checked_at = NULL
-     WHERE iceberg_table IN (SELECT iceberg_table FROM coldfront._offloaded_entries(p_table));
     IF p_dry_run THEN
         PERFORM coldfront._report_offload_plan(p_table, v);
         RAISE SQLSTATE 'CFOFF';
@@ -304,37 +302,7 @@ CREATE OR REPLACE FUNCTION coldfront._tables_to_offload(p_table regclass) RETURN
      WHERE o.revision IS DISTINCT FROM p.revision;
 $$;
 
--- Returns the names from which the location of a published table is made.
-CREATE OR REPLACE FUNCTION coldfront._published_names(p_entry coldfront.tiered_views) RETURNS jsonb
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_build_array(current_database(), p_entry.schema_name, p_entry.table_name);
-$$;
-
--- Marks metadata as that of a table whose files are shared, so that an engine which drops it does not delete them.
-CREATE OR REPLACE FUNCTION coldfront._with_shared_files(p_metadata jsonb) RETURNS jsonb
-    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_set(p_metadata, '{properties, gc.enabled}', '"false"');
-$$;
-
--- Release 0.6.0 has published tables without that mark.
-CREATE OR REPLACE FUNCTION coldfront._lacks_shared_mark(p coldfront.published_table) RETURNS boolean
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p.metadata IS NOT NULL AND p.metadata #>> '{properties, gc.enabled}' IS DISTINCT FROM 'false';
-$$;
-
--- A renamed table does not wait for its period, because another one may get its former location. After a start, each
--- table is due, so that a server which is a copy or has been replaced learns that before it publishes a new table.
-CREATE OR REPLACE FUNCTION coldfront._publication_is_due(p_entry coldfront.tiered_views, p coldfront.published_table,
-                                                         p_period interval) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT (now() - p.checked_at < p_period) IS NOT TRUE
-           OR pg_postmaster_start_time() BETWEEN p.checked_at AND now()
-           OR p.obstacle IS NOT NULL AND now() - p.checked_at >= coldfront._offload_pause()
-           OR (p.obstacle IS NULL AND (p.publication -> 'names' <> coldfront._published_names(p_entry)
-                                       OR coldfront._lacks_shared_mark(p))) IS TRUE;
-$$;
-
--- The task offload runs at most this often, unless a policy has changed or a publication is due.
+-- The task offload runs at most this often, unless a policy has changed.
 CREATE OR REPLACE FUNCTION coldfront._offload_pause() RETURNS interval
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT 10 * setting::integer * interval '1 second' FROM pg_settings WHERE name = 'coldfront.maintenance_naptime';
@@ -347,7 +315,6 @@ CREATE OR REPLACE FUNCTION coldfront._offload_is_due(p_entry coldfront.tiered_vi
                 WHEN o.revision IS DISTINCT FROM p.revision THEN b.is_known IS NOT FALSE
                 -- A stub file may have appeared after the files were brought back.
                 WHEN p.bucket IS NULL AND r.failed IS NOT TRUE THEN now() - o.finished_at >= '1 day'
-                WHEN p.publish IS NOT NULL AND coldfront._publication_is_due(p_entry, t, p.publish) THEN true
                 -- Files grow old without any commit.
                 ELSE now() - o.finished_at
                      >= CASE WHEN o.version IS DISTINCT FROM coldfront._metadata_location(p_entry.iceberg_table)
@@ -356,7 +323,6 @@ CREATE OR REPLACE FUNCTION coldfront._offload_is_due(p_entry coldfront.tiered_vi
      CROSS JOIN coldfront._offload_pause() AS pause
       LEFT JOIN coldfront.offload_bucket AS b ON b.url = p.bucket
       LEFT JOIN coldfront.offloaded_table AS o ON o.iceberg_table = p_entry.iceberg_table
-      LEFT JOIN coldfront.published_table AS t ON t.iceberg_table = p_entry.iceberg_table
       LEFT JOIN coldfront.maintenance_run AS r
         ON (r.schema_name, r.table_name, r.task) = (p_entry.schema_name, p_entry.table_name, 'offload');
 $$;
@@ -368,8 +334,6 @@ CREATE OR REPLACE FUNCTION coldfront._note_offloaded(p_ref text, p_revision uuid
        FOR KEY SHARE SKIP LOCKED
         ON CONFLICT (iceberg_table) DO UPDATE
        SET (revision, version, finished_at) = (excluded.revision, excluded.version, excluded.finished_at);
-    DELETE FROM coldfront.published_table
-     WHERE iceberg_table = p_ref AND EXISTS (SELECT FROM coldfront._entry_policy(p_ref) WHERE publish IS NULL);
 $$;
 
 -- Whether the files of a call are in their place. Raises the error of a task that has failed since the call began.

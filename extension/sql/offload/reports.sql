@@ -66,37 +66,6 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._advise_offloading(p_min_bytes bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_report';
 
-CREATE OR REPLACE FUNCTION coldfront._do_read_offload_status()
-    RETURNS TABLE (relation regclass, bucket text, older_than interval, publish interval, local_bytes bigint,
-                   bucket_bytes bigint, published_location text, published_at timestamptz, trouble text)
-    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._view_of(v), p.bucket, p.older_than, p.publish, s.local, s.offloaded,
-           CASE WHEN t.publication -> 'names' = coldfront._published_names(v) THEN t.publication ->> 'location' END,
-           t.published_at,
-           coalesce(coldfront._shown_error(v.schema_name, v.table_name, coalesce(r.outcome, t.obstacle)),
-                    coldfront._offload_obstacle(v),
-                    (SELECT 'this database is a template copy, so its files stay on the disk until you call offload()'
-                       FROM coldfront.offload_bucket AS b
-                      WHERE url = p.bucket AND coldfront._listing_neighbor(b) IS NOT NULL),
-                    CASE WHEN p.relation IS NULL THEN 'it has no policy, so call offload() again' END)
-      FROM coldfront.tiered_views AS v
-      LEFT JOIN coldfront._offload_policy(coldfront._view_of(v)) AS p ON true
-     CROSS JOIN coldfront._total_placement(coldfront._view_of(v)) AS s
-      LEFT JOIN coldfront.published_table AS t ON t.iceberg_table = v.iceberg_table
-      LEFT JOIN coldfront.maintenance_run AS r
-        ON (r.schema_name, r.table_name, r.task, r.failed) = (v.schema_name, v.table_name, 'offload', true)
-     WHERE EXISTS (SELECT FROM coldfront.offload_bucket UNION ALL SELECT FROM coldfront.offload_policy)
-       AND coldfront._is_shown(v.schema_name, v.table_name) AND (p.relation IS NOT NULL OR s.offloaded > 0)
-     ORDER BY v.schema_name, v.table_name;
-$$;
-CREATE OR REPLACE FUNCTION coldfront._read_offload_status()
-    RETURNS TABLE (relation regclass, bucket text, older_than interval, publish interval, local_bytes bigint,
-                   bucket_bytes bigint, published_location text, published_at timestamptz, trouble text)
-    LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_report';
-
-CREATE OR REPLACE VIEW coldfront.offload_status AS SELECT * FROM coldfront._read_offload_status();
-COMMENT ON VIEW coldfront.offload_status IS 'The offload policy of each table, and where its data files are';
-
 CREATE OR REPLACE VIEW coldfront.buckets AS
     SELECT url, server, listed_at, (survey ->> 'used_bytes')::bigint AS used_bytes,
            (survey ->> 'unused_bytes')::bigint AS unused_bytes,
@@ -145,21 +114,10 @@ BEGIN
         USING DETAIL = format('A file stays on the disk while it is smaller than %s%s.',
                               pg_size_pretty(v_policy.min_bytes),
                               ', or has rows that are not older than ' || v_policy.older_than);
-    FOR v_note IN
-        SELECT CASE WHEN o IS NOT NULL
-                        THEN format('the files of %s stay where they are, because %s', coldfront._view_of(v), o)
-                    WHEN t.obstacle IS NOT NULL
-                        THEN format('%s is not published yet, because %s', coldfront._view_of(v), t.obstacle)
-                    ELSE format('%s is published at %s', coldfront._view_of(v), t.publication ->> 'location') END
-          FROM coldfront._offloaded_entries(p_table) AS v CROSS JOIN coldfront._offload_obstacle(v) AS o
-          LEFT JOIN coldfront.published_table AS t ON t.iceberg_table = v.iceberg_table
-         WHERE o IS NOT NULL OR t.iceberg_table IS NOT NULL
-    LOOP
+    FOR v_note IN SELECT format('the files of %s stay where they are, because %s', coldfront._view_of(v), o)
+                    FROM coldfront._offloaded_entries(p_table) AS v, coldfront._offload_obstacle(v) AS o
+                   WHERE o IS NOT NULL LOOP
         RAISE NOTICE 'coldfront: %', v_note;
     END LOOP;
-    IF v_policy.publish IS NULL AND (coldfront._has_other_clients() OR coldfront._has_served_endpoint()) THEN
-        RAISE WARNING 'coldfront: other engines cannot read an offloaded table unless it is published'
-            USING HINT = 'Repeat the call with, for example, publish => ''1 hour''.';
-    END IF;
 END
 $$;

@@ -1,4 +1,5 @@
--- What the clients of coldfront-endpoint see of the embedded catalog. See docs/guides/endpoint.md.
+-- What the clients of coldfront-endpoint see of the embedded catalog and of the published tables. See
+-- docs/guides/endpoint.md.
 --
 -- The program logs in as its client, and calls the three functions that are SECURITY DEFINER. They need that to read
 -- the catalog and to ask the engine. They are safe because they change nothing, check the privileges of the session's
@@ -6,10 +7,6 @@
 
 CREATE OR REPLACE FUNCTION coldfront._is_endpoint_session() RETURNS boolean
     LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_is_endpoint_session_wrapper';
-
--- Whether row security applies to a role, or the relation stores a rollup whose source the role may not read.
-CREATE OR REPLACE FUNCTION coldfront._hides_rows_from(p_role oid, p_relation oid) RETURNS boolean
-    LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_hides_rows_from_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._may_time_travel(p_role oid, p_relation oid) RETURNS boolean
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_may_time_travel_wrapper';
@@ -30,16 +27,16 @@ CREATE OR REPLACE FUNCTION coldfront._endpoint_has_catalog() RETURNS boolean
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._endpoint_role();
-    RETURN coldfront._lake_is_embedded();
+    RETURN coldfront._lake_is_embedded() OR EXISTS (SELECT FROM coldfront.publish_location);
 END
 $$;
 
 -- Whether a role may read all that a table's files hold. Privileges on columns never suffice, because the files also
 -- have dropped columns.
-CREATE OR REPLACE FUNCTION coldfront._may_read_whole(p_role oid, p_entry coldfront.tiered_views) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._may_read_whole(p_role oid, p_table regclass) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_relation pg_class := (SELECT c FROM pg_class AS c WHERE oid = coldfront._view_of(p_entry));
+    v_relation pg_class := (SELECT c FROM pg_class AS c WHERE oid = p_table);
     v_source   regclass;
     v_reader   oid := p_role;
 BEGIN
@@ -53,7 +50,7 @@ BEGIN
     END IF;
     -- A view reads its table with the privileges of its owner, unless it has the option security_invoker.
     IF v_relation.relkind = 'v' THEN
-        SELECT coalesce(real_table, foreign_table) INTO v_source FROM coldfront._table(p_entry);
+        SELECT coalesce(real_table, foreign_table) INTO v_source FROM coldfront._table(coldfront._entry_of(p_table));
         IF (SELECT option_value::boolean FROM pg_options_to_table(v_relation.reloptions)
              WHERE option_name = 'security_invoker') IS NOT TRUE THEN
             v_reader := v_relation.relowner;
@@ -74,18 +71,38 @@ BEGIN
 END
 $$;
 
--- Lists the tables that the client may read, under their names in PostgreSQL. An argument that is NULL matches all.
+-- Returns the names under which tables are served, and for each either its publication or its registry entry. Only a
+-- whole table has its own name; the cold rows of a tiered table get the suffix "_cold", unless that name is taken.
+CREATE OR REPLACE FUNCTION coldfront._served_tables(p_schema text, p_table text)
+    RETURNS TABLE (schema_name text, table_name text, relation regclass, published_id bigint, iceberg_table text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT DISTINCT ON (schema_name, table_name) schema_name, table_name, relation, id, iceberg_table
+      FROM (SELECT t.schema_name::text, t.table_name::text, coldfront._published_relation(t), t.id, NULL, 0
+              FROM coldfront.publish_table AS t JOIN coldfront.publish_location AS l USING (url)
+             WHERE (t.schema_name, t.table_name) = (coalesce(p_schema, t.schema_name), coalesce(p_table, t.table_name))
+               AND t.metadata IS NOT NULL AND coldfront._why_withdrawn(t) IS NULL
+               -- An inherited snapshot has the original's rows, which a staging copy may have masked or deleted.
+               AND NOT l.is_displaced AND (pg_is_in_recovery() OR coldfront._is_own_location(l))
+            UNION ALL
+            SELECT v.schema_name, v.table_name || suffix, coldfront._view_of(v), NULL, v.iceberg_table, length(suffix)
+              FROM coldfront.tiered_views AS v,
+                   concat(CASE WHEN coldfront._kind(v) IN ('by_rows', 'by_partitions') THEN '_cold' END) AS suffix
+             WHERE v.schema_name = coalesce(p_schema, v.schema_name) AND coldfront._lake_is_embedded()
+               AND (p_table IS NULL OR p_table IN (v.table_name::text, v.table_name || '_cold')))
+           AS t (schema_name, table_name, relation, id, iceberg_table, distance)
+     WHERE relation IS NOT NULL AND table_name = coalesce(p_table, table_name)
+     ORDER BY schema_name, table_name, distance, id NULLS LAST;
+$$;
+
+-- Lists the tables that the client may read. An argument that is NULL matches all.
 CREATE OR REPLACE FUNCTION coldfront._endpoint_tables(p_schema text, p_table text)
     RETURNS TABLE (schema_name text, table_name text)
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_role oid := coldfront._endpoint_role();
 BEGIN
-    RETURN QUERY
-    SELECT v.schema_name::text, v.table_name::text
-      FROM coldfront.tiered_views AS v
-     WHERE (p_schema IS NULL OR v.schema_name = p_schema) AND (p_table IS NULL OR v.table_name = p_table)
-       AND coldfront._may_read_whole(v_role, v);
+    RETURN QUERY SELECT t.schema_name, t.table_name FROM coldfront._served_tables(p_schema, p_table) AS t
+                  WHERE coldfront._may_read_whole(v_role, t.relation);
 END
 $$;
 
@@ -198,27 +215,67 @@ BEGIN
 END
 $$;
 
+-- Whether a table has stub files, or is about to get them. Other engines cannot follow those. The files may be on their
+-- way back, or the table may have been restored after a drop, without its policy.
+CREATE OR REPLACE FUNCTION coldfront._is_offloaded(p_entry coldfront.tiered_views) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN EXISTS (SELECT FROM coldfront._offload_policy(coldfront._view_of(p_entry))
+                              WHERE bucket IS NOT NULL AND NOT (coldfront._table(p_entry)).is_adopted) THEN true
+                WHEN NOT EXISTS (SELECT FROM coldfront.offload_bucket) OR NOT coldfront._can_list() THEN false
+                ELSE (coldfront._placement(p_entry, NULL)).offloaded > 0 END;
+$$;
+
+-- Tells a client that may read a table in PostgreSQL why it is not served under its name.
+CREATE OR REPLACE FUNCTION coldfront._refuse_partial_table(p_role oid, p_schema text, p_table text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v coldfront.tiered_views := (SELECT e FROM coldfront.tiered_views AS e
+                                  WHERE schema_name = p_schema AND table_name = p_table);
+BEGIN
+    IF coldfront._lake_is_embedded() AND coldfront._may_read_whole(p_role, coldfront._view_of(v)) THEN
+        RAISE EXCEPTION 'coldfront: other engines cannot read all rows of %, because it has not been published',
+            coldfront._view_of(v)
+            USING ERRCODE = '55000',
+                  HINT = format('Call coldfront.publish() for it. The table %s_cold has only its cold rows.', p_table);
+    END IF;
+END
+$$;
+
 -- Returns the LoadTableResult of Iceberg's REST specification, or NULL unless the client may read such a table.
 CREATE OR REPLACE FUNCTION coldfront._endpoint_load(p_schema text, p_table text) RETURNS jsonb
     LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_role  oid := coldfront._endpoint_role();
-    v_entry coldfront.tiered_views;
-    v_table regclass;
+    v_role   oid := coldfront._endpoint_role();
+    v        record;
+    v_entry  coldfront.tiered_views;
+    v_locked regclass;
 BEGIN
     -- Only a reader may wait for the lock, which keeps the tiers in place. The wait can change what the name means.
     LOOP
-        SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-        IF NOT coldfront._may_read_whole(v_role, v_entry) THEN
+        SELECT * INTO v FROM coldfront._served_tables(p_schema, p_table);
+        IF NOT FOUND THEN
+            PERFORM coldfront._refuse_partial_table(v_role, p_schema, p_table);
             RETURN NULL;
+        ELSIF NOT coldfront._may_read_whole(v_role, v.relation) THEN
+            RETURN NULL;
+        ELSIF v.published_id IS NOT NULL THEN
+            RETURN (SELECT jsonb_build_object('metadata-location', l.root || '/' || coldfront._metadata_name(t),
+                                              'config', '{}'::jsonb, 'metadata', t.metadata)
+                      FROM coldfront.publish_table AS t JOIN coldfront.publish_location AS l USING (url)
+                     WHERE t.id = v.published_id AND t.metadata IS NOT NULL);
         END IF;
-        EXIT WHEN v_table = coldfront._view_of(v_entry);
-        v_table := coldfront._view_of(v_entry);
-        PERFORM coldfront._share_relation(v_table);
+        EXIT WHEN v_locked = v.relation;
+        v_locked := v.relation;
+        PERFORM coldfront._share_relation(v_locked);
     END LOOP;
-    RETURN coalesce(coldfront._published_state(v_entry),
-                    (SELECT jsonb_build_object('metadata-location', location, 'config', '{}'::jsonb,
-                                               'metadata', metadata)
-                       FROM coldfront._state_for_readers(v_entry, coldfront._may_time_travel(v_role, v_table))));
+    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = v.iceberg_table;
+    IF coldfront._is_offloaded(v_entry) THEN
+        RAISE EXCEPTION 'coldfront: other engines cannot read the files of %, because it is offloaded', v.relation
+            USING ERRCODE = '55000',
+                  HINT = 'They can read it under its own name once this server has published it; see '
+                         'coldfront.publish().';
+    END IF;
+    RETURN (SELECT jsonb_build_object('metadata-location', location, 'config', '{}'::jsonb, 'metadata', metadata)
+              FROM coldfront._state_for_readers(v_entry, coldfront._may_time_travel(v_role, v.relation)));
 END
 $$;

@@ -150,7 +150,7 @@ DECLARE
 BEGIN
     IF (v_is_copied OR EXISTS (SELECT FROM coldfront._open_predecessors() WHERE is_replaced))
        AND NOT coldfront._bakery_armed() AND coldfront._template_database() IS NULL
-       AND NOT EXISTS (SELECT FROM coldfront.offload_bucket WHERE named_in <> coldfront._database_oid()) THEN
+       AND NOT coldfront._has_locations(p_only_of_template => true) THEN
         PERFORM coldfront._declare_copy(coldfront._server_id()), coldfront._warn_of_copied_server();
     END IF;
 END
@@ -165,6 +165,7 @@ DECLARE
     v_marks        jsonb;
     v_is_elsewhere boolean;
     v_was_owner    boolean;
+    v_publishes    boolean := coldfront._has_locations(p_only_of_template => false);
     v_count        integer := 0;
 BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._await_relocation();
@@ -188,7 +189,7 @@ BEGIN
     v_was_owner := coldfront._owns_any_table();
     -- The call would declare the whole server a clone, although the caller may speak only of this database.
     IF p_table IS NULL AND v_was_owner AND coldfront._has_moved() AND coldfront._template_database() IS NOT NULL
-       AND (coldfront._lake_is_shared() OR EXISTS (SELECT FROM coldfront.offload_bucket)) THEN
+       AND (coldfront._lake_is_shared() OR v_publishes OR EXISTS (SELECT FROM coldfront.offload_bucket)) THEN
         RAISE EXCEPTION 'coldfront: cannot make this template copy independent yet, because %',
             coldfront._why_maybe_copy()
             USING ERRCODE = '55000',
@@ -199,12 +200,14 @@ BEGIN
                                 coldfront._template_database());
     END IF;
     -- On a server that has moved, the new tables could not be written otherwise.
-    PERFORM coldfront._confirm_empty_database() WHERE coldfront._defers_to_original();
+    PERFORM coldfront._confirm_empty_database() WHERE coldfront._defers_to_original() AND NOT v_publishes;
     -- The caller has decided that a failover or pg_upgrade was only a rehearsal.
     PERFORM coldfront._end_succession() WHERE p_table IS NULL;
     PERFORM coldfront._return_unused_tables(), coldfront._disinherit()
       WHERE p_table IS NULL AND (coldfront._lake_is_shared() OR v_is_elsewhere) AND NOT coldfront._bakery_armed();
-    PERFORM coldfront._renounce_buckets() WHERE p_table IS NULL AND EXISTS (SELECT FROM coldfront.offload_bucket);
+    PERFORM coldfront._renounce_inheritance() WHERE p_table IS NULL;
+    -- Any earlier, the inherited locations would have looked like this server's own.
+    PERFORM coldfront._confirm_empty_database() WHERE p_table IS NULL AND v_publishes AND NOT v_was_owner;
     -- If two servers both take themselves for the original, the caller has decided that this one is the copy. A
     -- rollback does not undo that, so a call for one table, or one that a mesh will refuse, does not decide it.
     IF p_table IS NULL AND coldfront._lake_is_shared() AND v_was_owner AND NOT coldfront._bakery_armed() THEN

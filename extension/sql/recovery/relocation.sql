@@ -154,7 +154,8 @@ CREATE OR REPLACE FUNCTION coldfront._upkeep_tasks(p_relocates boolean) RETURNS 
                     AND (EXISTS (SELECT FROM coldfront._misplaced_tables(true)) OR coldfront._has_0_2_layout())),
                    ('_mark_inherited_tables', coldfront._may_confirm_succession()),
                    ('_confirm_empty_database',
-                    coldfront._doubt_of_origin() IS NOT NULL AND NOT coldfront._owns_any_table()),
+                    coldfront._doubt_of_origin() IS NOT NULL AND NOT coldfront._owns_any_table()
+                    AND NOT EXISTS (SELECT FROM coldfront.publish_location)),
                    ('_finish_retirements', EXISTS (SELECT FROM coldfront._retired_entries())),
                    ('_purge_expired_tables',
                     EXISTS (SELECT FROM coldfront._expired_tables()) AND coldfront._doubt_of_origin() IS NULL),

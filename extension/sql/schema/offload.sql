@@ -32,12 +32,7 @@ ALTER TABLE coldfront.offload_bucket
     -- The arguments of the recent runs of expire-bucket, and of one before them. The default gives up nothing.
     ADD COLUMN IF NOT EXISTS requests jsonb NOT NULL DEFAULT '[{"at_ms": 0, "oldest_ms": 0, "released_ms": []}]',
     -- The names that this data directory had before its reboots.
-    ADD COLUMN IF NOT EXISTS former_servers uuid[] NOT NULL DEFAULT '{}',
-    -- The _server_id() that has named the bucket or taken it over. Only it and its successors publish there, and
-    -- nobody if it is "unknown", "undecided" or "renounced". See offload/inheritance.sql.
-    ADD COLUMN IF NOT EXISTS named_on text,
-    -- The database that has done so. Its template copies do not publish there unasked.
-    ADD COLUMN IF NOT EXISTS named_in oid;
+    ADD COLUMN IF NOT EXISTS former_servers uuid[] NOT NULL DEFAULT '{}';
 COMMENT ON TABLE coldfront.offload_bucket IS 'The buckets that coldfront.offload() has been given';
 
 CREATE TABLE IF NOT EXISTS coldfront.offload_policy (
@@ -46,7 +41,6 @@ CREATE TABLE IF NOT EXISTS coldfront.offload_policy (
     -- NULL brings the files back to the disk.
     bucket     text COLLATE "C" REFERENCES coldfront.offload_bucket,
     older_than interval,
-    publish    interval,
     min_bytes  bigint NOT NULL,
     revision   uuid NOT NULL DEFAULT pg_catalog.gen_random_uuid(),
     changed_at timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp()
@@ -62,31 +56,6 @@ CREATE TABLE IF NOT EXISTS coldfront.offloaded_table (
 );
 COMMENT ON TABLE coldfront.offloaded_table IS 'The policy and the state for which each table was last offloaded';
 
-CREATE TABLE IF NOT EXISTS coldfront.published_table (
-    iceberg_table text PRIMARY KEY
-        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
-    -- See Publication in compactor/src/offload/publish.rs.
-    publication   jsonb,
-    metadata      jsonb,
-    published_at  timestamptz,
-    checked_at    timestamptz,
-    -- Why the last check has not published the table.
-    obstacle      text,
-    -- The publisher's mark, as this database has last written it.
-    mark          jsonb,
-    -- Whether the last check has found that the location is another server's.
-    is_displaced  boolean NOT NULL DEFAULT false
-);
-ALTER TABLE coldfront.published_table
-    -- The time of the first erasure whose rows the published snapshot still has.
-    ADD COLUMN IF NOT EXISTS erased_at timestamptz,
-    -- Whether take_over() has allowed the next publication to replace that of any server.
-    ADD COLUMN IF NOT EXISTS is_claimed boolean NOT NULL DEFAULT false;
-COMMENT ON TABLE coldfront.published_table IS 'The snapshot of each table that other engines read from its bucket';
-
-GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.offloaded_table, coldfront.published_table TO coldfront_admin;
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.offloaded_table TO coldfront_admin;
 GRANT SELECT, UPDATE ON coldfront.offload_bucket TO coldfront_admin;
 GRANT SELECT ON coldfront.offload_policy TO coldfront_admin;
-
--- pg_stats would show the errors, which can quote rows, to pg_read_all_data. See extension/src/hooks/permissions.rs.
-ALTER TABLE coldfront.published_table ALTER obstacle SET STATISTICS 0;

@@ -143,7 +143,7 @@ pub struct Attribute {
     pub number: i16,
     pub name: String,
     pub type_oid: pg_sys::Oid,
-    pub(super) typmod: i32,
+    pub typmod: i32,
 }
 
 /// Whether a type was made by `CREATE TYPE … AS (…)`. The row type of a table changes too easily to be stored.

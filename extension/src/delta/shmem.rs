@@ -560,6 +560,11 @@ pub fn retain_databases(databases: &[pg_sys::Oid]) {
     }
 }
 
+pub fn wake_launcher() {
+    let launcher = STATE.share().launcher;
+    wake(launcher);
+}
+
 fn wake(launcher: usize) {
     if launcher != 0 {
         // SAFETY: a latch in shared memory never moves. If another process owns it by now, that process only wakes

@@ -26,6 +26,26 @@ pub struct FileJob {
     buffer: Vec<u8>,
 }
 
+/// Runs a step of the job with the number of an input.
+pub fn run<T: DeserializeOwned>(job: u64, step: Step) -> Result<T> {
+    decode(&call(job, step, Kind::Done, Kind::Done)?)
+}
+
+fn call(job: u64, step: Step, expected: Kind, other: Kind) -> Result<Frame> {
+    session::with(|s| {
+        s.refuse_doomed()?;
+        s.txn.used = true;
+        // A rollback to a savepoint must reach the engine.
+        s.txn.last_staged_input = s.txn.last_staged_input.max(job);
+        if let Step::Load(load) = &step {
+            s.send_write_context(Scope::Write, &load.table.to_string())?;
+        }
+        let connection = s.connection()?;
+        let seq = connection.send(Kind::Files, &Request { job, step })?;
+        connection.wait_either(seq, expected, other, Interrupts::Serve)
+    })
+}
+
 impl FileJob {
     /// Starts a job whose input is the bytes of a file.
     pub fn for_bytes(step: Step) -> Result<Self> {
@@ -39,27 +59,12 @@ impl FileJob {
     }
 
     pub fn run<T: DeserializeOwned>(&self, step: Step) -> Result<T> {
-        decode(&self.call(step, Kind::Done, Kind::Done)?)
-    }
-
-    fn call(&self, step: Step, expected: Kind, other: Kind) -> Result<Frame> {
-        session::with(|s| {
-            s.refuse_doomed()?;
-            s.txn.used = true;
-            // A rollback to a savepoint must reach the engine.
-            s.txn.last_staged_input = s.txn.last_staged_input.max(self.input.input);
-            if let Step::Load(load) = &step {
-                s.send_write_context(Scope::Write, &load.table.to_string())?;
-            }
-            let connection = s.connection()?;
-            let seq = connection.send(Kind::Files, &Request { job: self.input.input, step })?;
-            connection.wait_either(seq, expected, other, Interrupts::Serve)
-        })
+        run(self.input.input, step)
     }
 
     /// Returns `None` at the end.
     pub fn next(&self) -> Result<Option<Chunk>> {
-        let frame = self.call(Step::Next, Kind::Batch, Kind::End)?;
+        let frame = call(self.input.input, Step::Next, Kind::Batch, Kind::End)?;
         let undecodable = || Error::EngineLost { cause: "Could not decode a part of a file.".into() };
         (frame.kind == Kind::Batch).then(|| Chunk::decode(frame.payload).ok_or_else(undecodable)).transpose()
     }

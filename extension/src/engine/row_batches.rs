@@ -70,6 +70,11 @@ impl RowBatches {
         }
     }
 
+    /// Creates an input whose batches the caller builds, and passes to [`Self::send_batch`].
+    pub fn of_schema(schema: SchemaRef) -> Self {
+        Self { schema, ..Self::new(Vec::new(), false) }
+    }
+
     /// Creates an input that only a query reads.
     pub fn for_query(targets: Vec<Target>) -> Self {
         let mut rows = Self::new(targets, false);
@@ -223,7 +228,7 @@ impl RowBatches {
         self.send_batch(&batch.slice(rows - 1, 1))
     }
 
-    fn send_batch(&mut self, batch: &RecordBatch) -> Result<()> {
+    pub fn send_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         if let Some(writer) = &mut self.writer {
             writer.write(batch).map_err(|e| unwritable(&e))?;
             let message = std::mem::take(writer.get_mut());

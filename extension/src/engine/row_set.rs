@@ -61,6 +61,21 @@ impl RowSet {
         self.0.iter().map(|(file, rows)| (*file, file + u64::from(rows.max().unwrap_or(0))))
     }
 
+    /// Returns the ID of each file's first row, and the positions of its rows.
+    pub fn bitmaps(&self) -> impl Iterator<Item = (u64, &RoaringBitmap)> {
+        self.0.iter().map(|(file, rows)| (*file, rows))
+    }
+
+    /// Sets the positions of a file, which must not be empty.
+    pub fn insert_file(&mut self, file: u64, positions: RoaringBitmap) {
+        self.0.insert(file, positions);
+    }
+
+    /// Removes the chosen files, and returns them.
+    pub fn split_off(&mut self, is_chosen: impl Fn(u64, &RoaringBitmap) -> bool) -> Self {
+        Self(self.0.extract_if(.., |file, rows| is_chosen(*file, rows)).collect())
+    }
+
     pub fn into_ids(self) -> impl Iterator<Item = u64> {
         self.0.into_iter().flat_map(|(file, rows)| rows.into_iter().map(move |position| file + u64::from(position)))
     }

@@ -22,7 +22,7 @@ use crate::{
 const INTERNAL_SCHEMAS: [&str; 4] = ["coldfront", "coldfront_archive", "coldfront_catalog", "coldfront_delta"];
 /// The tables with errors, stale buckets or the content of files, which can quote rows that policies hide. Dumps include none of
 /// them.
-const QUOTING_TABLES: [&str; 16] = [
+const QUOTING_TABLES: [&str; 18] = [
     "archive_failure",
     "backup_file",
     "damaged_file",
@@ -33,7 +33,9 @@ const QUOTING_TABLES: [&str; 16] = [
     "mesh_servers",
     "offload_bucket",
     "pending_drop",
-    "published_table",
+    "publish_location",
+    "publish_object",
+    "publish_table",
     "rejected_copy",
     "rollup_change",
     "rollup_state",

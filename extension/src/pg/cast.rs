@@ -1,15 +1,47 @@
 //! Looks up and calls cast functions.
 
-use pgrx::pg_sys::{self, Datum};
+use pgrx::pg_sys::{self, CoercionContext::COERCION_EXPLICIT, Datum};
+
+use super::{node, tree::Tree};
+
+/// Returns the type and the modifier that a text names, or raises an error.
+pub fn parse_type(text: &str) -> (pg_sys::Oid, i32) {
+    let (mut ty, mut typmod) = (pg_sys::InvalidOid, -1);
+    // SAFETY: the text is a C string, and the output pointers refer to local variables.
+    unsafe { pg_sys::parseTypeString(node::c_string(text), &raw mut ty, &raw mut typmod, std::ptr::null_mut()) };
+    (ty, typmod)
+}
+
+/// Whether `CAST` accepts the two types.
+pub fn exists(from: pg_sys::Oid, to: pg_sys::Oid) -> bool {
+    // SAFETY: each pointer refers to one OID.
+    unsafe { pg_sys::can_coerce_type(1, &raw const from, &raw const to, COERCION_EXPLICIT) }
+}
+
+/// Returns the expression that casts a value. The cast must [exist](exists).
+pub fn explicit(value: Tree<'_>, (to, typmod): (pg_sys::Oid, i32)) -> Tree<'_> {
+    let (from, form, parser) = (value.type_oid(), pg_sys::CoercionForm::COERCE_EXPLICIT_CAST, std::ptr::null_mut());
+    // SAFETY: a cast without unknown literals needs no parser state.
+    unsafe {
+        Tree::optional(pg_sys::coerce_to_target_type(
+            parser,
+            value.as_ptr(),
+            from,
+            to,
+            typmod,
+            COERCION_EXPLICIT,
+            form,
+            -1,
+        ))
+    }
+    .expect("the cast exists")
+}
 
 /// Returns the function that casts one type to another, or `None` if there is no cast or it needs no function.
 pub fn function(from: pg_sys::Oid, to: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let mut function = pg_sys::InvalidOid;
     // SAFETY: the lookup runs inside a transaction, and the output pointer refers to a local variable.
-    let path = unsafe {
-        let explicit = pg_sys::CoercionContext::COERCION_EXPLICIT;
-        pg_sys::find_coercion_pathway(to, from, explicit, &raw mut function)
-    };
+    let path = unsafe { pg_sys::find_coercion_pathway(to, from, COERCION_EXPLICIT, &raw mut function) };
     (path == pg_sys::CoercionPathType::COERCION_PATH_FUNC && function != pg_sys::InvalidOid).then_some(function)
 }
 

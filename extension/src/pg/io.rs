@@ -289,6 +289,22 @@ pub unsafe fn array_elements(datum: Datum) -> Vec<Option<Datum>> {
     }
 }
 
+/// Returns the elements of an array and its lower bound, unless it has several dimensions.
+///
+/// # Safety
+/// `datum` points at an array.
+pub unsafe fn list_elements(datum: Datum) -> Option<(Vec<Option<Datum>>, i32)> {
+    // SAFETY: the length and the lower bound of a single dimension follow the header of a detoasted array.
+    unsafe {
+        let array = pg_sys::pg_detoast_datum(datum.cast_mut_ptr()).cast::<pg_sys::ArrayType>();
+        match (*array).ndim {
+            0 => Some((Vec::new(), 1)),
+            1 => Some((array_elements(array.into()), *array.add(1).cast::<i32>().add(1))),
+            _ => None,
+        }
+    }
+}
+
 /// Builds an array with the dimensions and the bounds of another.
 ///
 /// # Safety

@@ -26,6 +26,7 @@ pub mod foreign_keys;
 pub mod functions;
 pub mod gate;
 pub mod handles;
+pub mod heap_pages;
 pub mod held_names;
 pub mod index;
 pub mod internals;

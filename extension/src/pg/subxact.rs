@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use coldfront_core::frame::Failure;
 use pgrx::{
     PgSqlErrorCode, PgTryBuilder,
     pg_sys::{self, panic::CaughtError},
@@ -27,6 +28,25 @@ pub fn attempt<T>(action: impl FnOnce() -> T) -> Option<T> {
 /// Like [`attempt`], but returns the error's message, and also catches a serialization failure.
 pub fn attempt_write<T>(action: impl FnOnce() -> T) -> Result<T, String> {
     run(action, None)
+}
+
+/// Like [`attempt_write`], but returns the SQLSTATE and the hint too.
+pub fn attempt_with_report<T>(action: impl FnOnce() -> T) -> Result<T, Failure> {
+    in_subtransaction(action, true).map_err(|error| match *error {
+        CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)
+            if report.sql_error_code() == PgSqlErrorCode::ERRCODE_QUERY_CANCELED =>
+        {
+            CaughtError::ErrorReport(report).rethrow()
+        }
+        CaughtError::PostgresError(report)
+        | CaughtError::ErrorReport(report)
+        | CaughtError::RustPanic { ereport: report, .. } => {
+            // Each character of a SQLSTATE takes six bits.
+            let character = |at: i32| char::from(b'0' + (report.sql_error_code() as i32 >> (6 * at) & 0x3f) as u8);
+            let (detail, hint) = (report.detail().map(str::to_owned), report.hint().map(str::to_owned));
+            Failure { sqlstate: (0..5).map(character).collect(), message: report.message().to_owned(), detail, hint }
+        }
+    })
 }
 
 /// Like [`attempt_write`], but also gives up after `ms` milliseconds. An earlier cancellation still ends the statement.

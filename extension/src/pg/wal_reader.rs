@@ -39,7 +39,8 @@ pub struct Changes {
 ///
 /// Returns `None` if the server no longer has all these records.
 pub fn changed_blocks(heaps: &[Rel<'_>], from: XLogRecPtr, until: XLogRecPtr, blocks_max: usize) -> Option<Changes> {
-    let files: Vec<_> = heaps.iter().map(|heap| file_of(heap.read(|entry| entry.rd_locator))).collect();
+    // A heap may be named twice, and there may be thousands.
+    let files: BTreeSet<_> = heaps.iter().map(|heap| file_of(heap.read(|entry| entry.rd_locator))).zip(0..).collect();
     let read = || {
         let mut reader = Reader::at(from);
         let mut changes = Changes { blocks: BTreeSet::new(), read_to: from };
@@ -47,10 +48,10 @@ pub fn changed_blocks(heaps: &[Rel<'_>], from: XLogRecPtr, until: XLogRecPtr, bl
             interrupts::serve();
             let (record, blocks) = reader.next()?;
             for block in blocks.iter().filter(|block| block.in_use && may_change_rows(record)) {
-                let heap = files.iter().position(|file| *file == file_of(block.rlocator));
-                if let Some(heap) = heap.filter(|_| block.forknum == pg_sys::ForkNumber::MAIN_FORKNUM) {
-                    changes.blocks.insert((heap, block.blkno));
-                }
+                let file = file_of(block.rlocator);
+                let heaps = files.range((file, 0)..(file, usize::MAX));
+                let heaps = heaps.filter(|_| block.forknum == pg_sys::ForkNumber::MAIN_FORKNUM);
+                changes.blocks.extend(heaps.map(|(_, heap)| (*heap, block.blkno)));
             }
             changes.read_to = reader.position();
         }
@@ -60,8 +61,8 @@ pub fn changed_blocks(heaps: &[Rel<'_>], from: XLogRecPtr, until: XLogRecPtr, bl
     (from <= until).then(|| subxact::attempt(read))??
 }
 
-fn file_of(locator: pg_sys::RelFileLocator) -> [pg_sys::Oid; 3] {
-    [locator.spcOid, locator.dbOid, locator.relNumber]
+fn file_of(locator: pg_sys::RelFileLocator) -> [u32; 3] {
+    [locator.relNumber, locator.dbOid, locator.spcOid].map(pg_sys::Oid::to_u32)
 }
 
 /// Hint bits, row locks, pruning and freezing leave the rows of a block as they are. An unknown record counts as a change.

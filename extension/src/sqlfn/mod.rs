@@ -24,6 +24,7 @@ mod overdue;
 mod own_tables;
 mod owner_calls;
 mod publication;
+mod publishing;
 mod repair;
 mod replication;
 mod rollups;

@@ -16,7 +16,7 @@ use crate::{
         installation,
     },
     error::{Error, OrRaise, Result},
-    pg::call::Call,
+    pg::{call::Call, privilege},
     txn,
     worker::on_request::{self, as_superuser},
 };
@@ -39,8 +39,9 @@ fn offload(
     txn::refuse_read_only("coldfront.offload_policy");
     // Only an administrator may execute the procedure. The texts are copied, because it commits.
     let (bucket, min_size) = (bucket.map(str::to_owned), min_size.map(str::to_owned));
+    let caller = privilege::current_user();
     on_request::with_commits(call, "offload files", || {
-        let policy = || -> [DatumWithOid<'_>; 6] {
+        let policy = || -> [DatumWithOid<'_>; 7] {
             [
                 bucket.clone().into(),
                 table.into(),
@@ -48,11 +49,12 @@ fn offload(
                 publish.into(),
                 min_size.clone().into(),
                 dry_run.into(),
+                caller.into(),
             ]
         };
-        const QUERY: &str = "SELECT coldfront._set_offload_policy($1, $2::pg_catalog.regclass, $3, $4, $5, $6)";
+        const QUERY: &str = "SELECT coldfront._set_offload_policy($1, $2::pg_catalog.regclass, $3, $4, $5, $6, $7)";
         match as_superuser(|| Spi::get_one_with_args::<TimestampWithTimeZone>(QUERY, &policy()))? {
-            Some(changed_at) => carry_out(table, changed_at),
+            Some(changed_at) => carry_out(table, changed_at).and_then(|()| publish_tables(caller, table, publish)),
             None => Ok(()),
         }
     });
@@ -63,8 +65,6 @@ fn carry_out(table: Option<pg_sys::Oid>, changed_at: TimestampWithTimeZone) -> R
     await_processes("does not know the bucket", || {
         Spi::get_one("SELECT min(coldfront._await_sessions(b)) FROM coldfront.offload_bucket AS b")
     })?;
-    const DRAIN: &str = "SELECT coldfront._drain_for_publication($1::pg_catalog.regclass)";
-    as_superuser(|| Spi::run_with_args(DRAIN, &[table.into()]))?;
     loop {
         let (status, _) = on_request::program("compactor", &["offload".to_owned()])?;
         const QUERY: &str = "SELECT coldfront._has_offloaded($1::pg_catalog.regclass, $2)";
@@ -85,6 +85,13 @@ fn carry_out(table: Option<pg_sys::Oid>, changed_at: TimestampWithTimeZone) -> R
     }
     renew_lists()?;
     as_superuser(|| Spi::run_with_args("SELECT coldfront._report_offloading($1::pg_catalog.regclass)", &[table.into()]))
+}
+
+fn publish_tables(caller: pg_sys::Oid, table: Option<pg_sys::Oid>, every: Option<Interval>) -> Result<()> {
+    const QUERY: &str = "SELECT coldfront._publish_offloaded($1, $2::pg_catalog.regclass, $3)";
+    let requests =
+        as_superuser(|| Spi::get_one_with_args::<JsonB>(QUERY, &[caller.into(), table.into(), every.into()]))?;
+    requests.iter().flat_map(|all| all.0.as_array()).flatten().try_for_each(super::publishing::await_refresh)
 }
 
 /// Waits until `find` returns no process.

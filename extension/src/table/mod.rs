@@ -54,12 +54,12 @@
 //! | The first pass over a large table; moving cold rows back to the heap part | [`first_pass`]; [`restore`] |
 
 pub mod access;
-mod cold_reader;
+pub mod cold_reader;
 pub mod create_as;
 pub mod first_pass;
 mod index_key;
 pub mod indexes;
-mod lake;
+pub mod lake;
 mod lake_queries;
 pub mod load;
 mod originals;

@@ -18,7 +18,8 @@ use pgrx::{
 
 use super::{
     attempt::{Steps, interruptible},
-    drains, maintenance, marks, metrics, restarts, standby_indexes, statistics, status, unused, verification,
+    drains, maintenance, marks, metrics, publishing, restarts, standby_indexes, statistics, status, unused,
+    verification,
 };
 use crate::{
     gucs::maintenance::{is_enabled, leaves_marks, mark_period, naptime},
@@ -84,8 +85,22 @@ pub static MARKS: Job = Job {
     ..job("marks", Work::Yielding(marks::run, STEP_TIMEOUT), &[(c"lock_timeout", c"10s")])
 };
 
+/// The launcher has a schedule of its own for it. The comparison of a large table's pages cannot be split.
+pub static PUBLISHING: Job = job("publishing", Work::Yielding(publishing::run, Duration::from_secs(3600)), PUBLISHED);
+/// Readers are pointed only to a state that has been flushed, and the text of a value depends on no setting.
+const PUBLISHED: &[(&CStr, &CStr)] = &[
+    (c"synchronous_commit", c"local"),
+    (c"lock_timeout", c"300ms"),
+    (c"jit", c"off"),
+    (c"TimeZone", c"UTC"),
+    (c"DateStyle", c"ISO, YMD"),
+    (c"IntervalStyle", c"postgres"),
+    (c"extra_float_digits", c"1"),
+    (c"bytea_output", c"hex"),
+];
+
 static ALL: [&Job; restarts::JOB_COUNT] =
-    [&DRAIN, &MAINTENANCE, &STATISTICS, &VERIFICATION, &INDEXES, &METRICS, &STATUS, &MARKS];
+    [&DRAIN, &MAINTENANCE, &STATISTICS, &VERIFICATION, &INDEXES, &METRICS, &STATUS, &MARKS, &PUBLISHING];
 
 thread_local! {
     /// Since when each job of this launcher has found no free worker slot.

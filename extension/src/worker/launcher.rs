@@ -16,7 +16,9 @@ use pgrx::{
 };
 
 use super::{
-    databases, jobs, reload_config,
+    databases, jobs,
+    refreshes::Schedule,
+    reload_config,
     rounds::{Rounds, Started},
     sweep::Sweeps,
     unused, upkeep,
@@ -46,8 +48,11 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
     let periodic =
         [&jobs::MARKS, &jobs::METRICS, &jobs::MAINTENANCE, &jobs::STATISTICS, &jobs::VERIFICATION, &jobs::STATUS];
     let (mut drains, mut rounds, mut sweeps) = (Drains::new(), Rounds::new(&periodic), Sweeps::new());
+    let mut refreshes = Schedule::new(BackgroundWorker::transaction(databases));
     // The latch is also set when a worker starts or exits.
-    while BackgroundWorker::wait_latch(Some(drains.rest().min(rounds.advance()).min(sweeps.advance()))) {
+    while BackgroundWorker::wait_latch(
+        [drains.rest(), rounds.advance(), sweeps.advance(), refreshes.advance()].into_iter().min(),
+    ) {
         reload_config();
         // Urgent drains would otherwise take every slot that becomes free.
         rounds.advance();

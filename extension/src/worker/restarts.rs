@@ -15,7 +15,7 @@ use pgrx::{PGRXSharedMemory, PgAtomic, pg_sys::Oid};
 use crate::pg::process;
 
 /// The jobs are numbered from zero.
-pub const JOB_COUNT: usize = 8;
+pub const JOB_COUNT: usize = 9;
 /// The failure that a replacement records.
 pub const CAUSE: &str = "the worker was terminated during this work; see the server log";
 

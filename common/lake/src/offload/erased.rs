@@ -72,11 +72,10 @@ fn remaining_keys<'a>(
         let kept = file_names(&search.directory)?;
         keys.retain(|key| !kept.contains(checksum::name(key)));
     }
-    table.published.iter().filter_map(existing).for_each(|key| _ = keys.remove(key));
     Ok(Vec::from_iter(keys))
 }
 
-/// Only the name of a data file shows its table. A published metadata file stands for its manifests, which expire with it.
+/// Only the name of a data file shows its table. A metadata file that release 0.6.0 has published stands for its manifests.
 fn is_of_table(search: &Search, unowned: &BTreeSet<&str>) -> impl Fn(&&str) -> bool {
     let uuids: Vec<uuid::Uuid> = search.uuids.iter().filter_map(|uuid| uuid.parse().ok()).collect();
     let location = layout::table_location("", search.names.each_ref().map(String::as_str));

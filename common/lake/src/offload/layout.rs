@@ -2,15 +2,14 @@
 //!
 //! | Key below the bucket's URL | Object |
 //! |---|---|
-//! | `files/STAMP/NAME` | An offloaded or published file |
-//! | `tables/DATABASE/SCHEMA/TABLE/metadata/VERSION-STAMP.metadata.json` | A published state of a table |
+//! | `files/STAMP/NAME` | An offloaded file, or one that release 0.6.0 has published |
+//! | `tables/DATABASE/SCHEMA/TABLE/metadata/VERSION-STAMP.metadata.json` | A state of a table that release 0.6.0 has published |
 //! | `servers/SERVER/STAMP.json.gz` | A list of the objects that a server needs |
 //! | `servers/SERVER/STAMP.horizon` | The backups that a server keeps, from a run of `expire-bucket` |
 //! | `servers/SERVER/STAMP.dismissed` | The departure of a server from the bucket |
 //! | `servers/SERVER/STAMP.gone` | The dismissal of a server by an administrator |
 //! | `expiries/STAMP.json` | A run of `expire-bucket` of release 0.6.0 |
-//! | `runs/UUID.json` | The signs of life of a database that publishes tables, which it keeps replacing |
-//! | `tables/DATABASE/SCHEMA/TABLE/` with [`MARK`] or [`HINT`] | The only other objects that are replaced |
+//! | Anything else below `tables/DATABASE/` | A location of [published tables](crate::publishing), which removes its own objects |
 
 use chrono::{DateTime, NaiveDateTime};
 
@@ -21,10 +20,8 @@ pub const TABLES: &str = "tables";
 pub const SERVERS: &str = "servers";
 pub const EXPIRIES: &str = "expiries";
 const RUNS: &str = "runs";
-/// Says which server publishes a table. Its writer replaces it in each period, whether or not the table has changed.
-pub const MARK: &str = "publisher.json";
 /// Names the newest metadata file of a published table for engines that have no catalog.
-pub const HINT: &str = "metadata/version-hint.text";
+const HINT: &str = "metadata/version-hint.text";
 
 const TIME_FORMAT: &str = "%Y%m%d%H%M%S%3f";
 const METADATA_SUFFIX: &str = ".metadata.json";
@@ -50,12 +47,7 @@ pub fn run_marks(bucket: &str, uuid: &str) -> Option<String> {
     uuid::Uuid::try_parse(uuid).ok().map(|uuid| join(bucket, &format!("{RUNS}/{uuid}.json")))
 }
 
-/// Returns the name of a new metadata file of a published table.
-pub fn new_metadata_name(version: u64, time_ms: i64) -> String {
-    format!("{version:05}-{}{METADATA_SUFFIX}", stamp(time_ms))
-}
-
-/// Returns where a table is published. A byte that some engine or store might not take literally becomes `~` and two digits.
+/// Returns where `offload()` publishes a table. A byte that some engine or store might not take literally becomes `~` and two digits.
 pub fn table_location(bucket: &str, names: [&str; 3]) -> String {
     let escape = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'-' => char::from(byte).to_string(),
@@ -65,7 +57,7 @@ pub fn table_location(bucket: &str, names: [&str; 3]) -> String {
     join(bucket, &format!("{TABLES}/{}", names.join("/")))
 }
 
-/// Returns when an offloaded or published object was written, or `None` if the key is not that of such an object.
+/// Returns when an object that can expire was written, or `None` if the key is not that of such an object.
 pub fn time_of_object(key: &str) -> Option<i64> {
     match key.split('/').collect::<Vec<_>>()[..] {
         [FILES, stamp, _] => time_of_stamp(stamp),
@@ -87,8 +79,7 @@ pub fn is_reserved(names: &[&str]) -> bool {
         [EXPIRIES, _] => time_of_expiry(&names.join("/")).is_some(),
         [RUNS, name] => name.strip_suffix(".json").is_some_and(|uuid| uuid::Uuid::try_parse(uuid).is_ok()),
         [TABLES, _, _, _, rest @ ..] => {
-            [MARK, HINT].contains(&rest.join("/").as_str())
-                || matches!(rest, ["metadata", name] if name.ends_with(METADATA_SUFFIX))
+            rest.join("/") == HINT || matches!(rest, ["metadata", name] if name.ends_with(METADATA_SUFFIX))
         }
         _ => false,
     }
@@ -163,7 +154,7 @@ mod tests {
         assert_eq!(time_of_expiry(&format!("{EXPIRIES}/{}.json", stamp(TIME_MS))), Some(TIME_MS));
         let table = key(table_location("s3://b", ["app", "a/b", "..~é"]));
         assert_eq!(table, "tables/app/a~2Fb/~2E~2E~7E~C3~A9");
-        assert_eq!(time_of_object(&format!("{table}/metadata/{}", new_metadata_name(3, TIME_MS))), Some(TIME_MS));
+        assert_eq!(time_of_object(&format!("{table}/metadata/00003-{}.metadata.json", stamp(TIME_MS))), Some(TIME_MS));
         for entry in Kind::ALL.map(|kind| Entry::new("one", kind, TIME_MS)) {
             assert_eq!(Entry::parse(&entry.key), Some(entry));
         }

@@ -62,7 +62,7 @@ impl Bucket<'_> {
         Ok(keys)
     }
 
-    /// Returns the offloaded and the published objects, with their sizes.
+    /// Returns the objects that can expire, with their sizes.
     pub async fn objects(&self) -> Result<BTreeMap<String, u64>> {
         let mut objects = self.keys(layout::FILES).await?;
         objects.append(&mut self.keys(layout::TABLES).await?);
@@ -93,9 +93,9 @@ impl Bucket<'_> {
         self.stores.get_range(&self.url_of(&newest.key), 0..1).await.map(|_| Some(newest.time_ms))
     }
 
-    /// Returns the published objects, and those that the stub files of the whole warehouse name. That includes the files of
-    /// other databases and of dropped tables, which can only keep too much.
-    pub async fn needed_by_this_server(&self, published: &[String], database: &str) -> Result<List> {
+    /// Returns the objects of `lost` stub files, and those that the stub files of the whole warehouse name. That includes the files
+    /// of other databases and of dropped tables, which can only keep too much.
+    pub async fn needed_by_this_server(&self, lost: &[String], database: &str) -> Result<List> {
         let root = self.stores.lake.warehouse.clone();
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
         let place = host.map(|host| format!("{database} in {}:{root}", host.trim()));
@@ -111,7 +111,7 @@ impl Bucket<'_> {
             Ok::<_, LakeError>((urls, names))
         };
         let (urls, names) = tokio::task::spawn_blocking(walk).await.map_err(LakeError::Task)??;
-        let keys = urls.iter().chain(published).filter_map(|url| object_url::below(url, self.url));
+        let keys = urls.iter().chain(lost).filter_map(|url| object_url::below(url, self.url));
         Ok(List {
             keys: keys.filter(|key| layout::time_of_object(key).is_some()).map(str::to_owned).collect(),
             names,
@@ -119,8 +119,8 @@ impl Bucket<'_> {
         })
     }
 
-    pub async fn write_list(&self, server: &str, time_ms: i64, published: &[String], database: &str) -> Result<Survey> {
-        let list = self.needed_by_this_server(published, database).await?;
+    pub async fn write_list(&self, server: &str, time_ms: i64, lost: &[String], database: &str) -> Result<Survey> {
+        let list = self.needed_by_this_server(lost, database).await?;
         let url = self.url_of(&Entry::new(server, Kind::List, time_ms).key);
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         let content = encoder.write_all(serde_json::json!(list).to_string().as_bytes()).and_then(|()| encoder.finish());

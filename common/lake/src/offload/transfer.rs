@@ -29,7 +29,7 @@ const CONCURRENT_PARTS: usize = 4;
 pub struct Uploads<'a> {
     stores: &'a Stores,
     bucket: &'a str,
-    pub began_ms: i64,
+    began_ms: i64,
 }
 
 impl<'a> Uploads<'a> {
@@ -43,20 +43,10 @@ impl<'a> Uploads<'a> {
     }
 
     /// Fails if it is too late to record the objects.
-    pub fn require_in_time(&self) -> Result<()> {
+    fn require_in_time(&self) -> Result<()> {
         match (now_ms() - self.began_ms).abs() <= UPLOAD_TIME_MAX_MS {
             true => Ok(()),
             false => Err(StoreError::Unlisted(self.bucket.to_owned()).into()),
-        }
-    }
-
-    /// Stores a small object, and returns its URL.
-    pub async fn put(&self, name: &str, content: Bytes) -> Result<String> {
-        let url = layout::new_file(self.bucket, name, self.began_ms);
-        self.stores.put(&url, content.clone()).await?;
-        match self.stores.get(&url).await? == content {
-            true => Ok(url),
-            false => Err(differs(&url)),
         }
     }
 
@@ -141,10 +131,6 @@ pub async fn put_back(stores: &Stores, url: &str, copy: &Path, stub: &StubFile) 
         }
     }
     verify(stores, stub).await.map(|()| true)
-}
-
-pub fn sha256(content: &[u8]) -> String {
-    hex::encode(ring::digest::digest(&SHA256, content))
 }
 
 fn local_path(url: &str) -> Result<&Path> {

@@ -5,13 +5,18 @@ use super::{ObjectUrl, StoreError, Stores};
 impl Stores {
     /// Returns the warehouse as new tables name it. Iceberg's libraries do not accept `az://container`.
     pub fn standard_warehouse(&self) -> String {
-        let (warehouse, url) = (&self.lake.warehouse, ObjectUrl::parse(&self.lake.warehouse));
-        match self.account_host(warehouse).filter(|_| url.is_azure_shorthand()) {
+        self.standard_url(&self.lake.warehouse)
+    }
+
+    /// The same for any location.
+    pub fn standard_url(&self, location: &str) -> String {
+        let url = ObjectUrl::parse(location);
+        match self.account_host(location).filter(|_| url.is_azure_shorthand()) {
             Some(host) => {
                 let (container, host) = url.bucket.split_once('@').unwrap_or((url.bucket, &host));
                 format!("abfss://{container}@{host}/{}", url.key).trim_end_matches('/').to_owned()
             }
-            None => warehouse.clone(),
+            None => location.to_owned(),
         }
     }
 

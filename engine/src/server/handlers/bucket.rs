@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coldfront_core::offload::{BucketRequest, Rule};
-use coldfront_lake::offload::{self, Placement, erased, layout, layout::Kind, lists::Bucket};
+use coldfront_lake::offload::{self, Placement, erased, layout::Kind, lists::Bucket};
 use coldfront_lake::read::Reader;
 use coldfront_lake::store::Stores;
 use coldfront_lake::verify::lost;
@@ -19,22 +19,18 @@ pub async fn act(stores: &Arc<Stores>, url: &str, request: BucketRequest, metada
         return Err(LakeError::Refused(format!("this database has not named the bucket {url}")));
     }
     let bucket = Bucket { stores, url };
-    let marks =
-        |uuid| layout::run_marks(url, uuid).ok_or_else(|| LakeError::Refused(format!("{uuid} does not name marks")));
     Ok(match request {
         BucketRequest::Remains { server, used, tables } => {
             json!(erased::remains(&bucket, server.as_deref(), &used, &tables).await?)
         }
-        BucketRequest::ReadMarks { uuid } => stores.read_mark(&marks(&uuid)?).await?.into(),
-        BucketRequest::WriteMarks { uuid, text } => stores.write_mark(&marks(&uuid)?, &text).await?.into(),
         BucketRequest::Probe => bucket.probe().await?.into(),
         BucketRequest::NewestList { server } => bucket.newest_list(&server).await?.into(),
-        BucketRequest::WriteList { server, time_ms, mut published, database } => {
-            published.extend(lost::objects_named(&bucket, &vanished).await?);
-            json!(bucket.write_list(&server, time_ms, &published, &database).await?)
+        BucketRequest::WriteList { server, time_ms, database } => {
+            let lost = Vec::from_iter(lost::objects_named(&bucket, &vanished).await?);
+            json!(bucket.write_list(&server, time_ms, &lost, &database).await?)
         }
-        BucketRequest::Needed { published, database } => {
-            let mut list = bucket.needed_by_this_server(&published, &database).await?;
+        BucketRequest::Needed { database } => {
+            let mut list = bucket.needed_by_this_server(&[], &database).await?;
             list.names.extend(vanished);
             json!(list)
         }

@@ -1,4 +1,4 @@
-//! `Files` runs one step of a COPY that reads or writes files.
+//! `Files` runs one step of a COPY that reads or writes files, or passes it on if it is one of a refresh.
 
 use std::fs::Permissions;
 use std::io::Read;
@@ -10,13 +10,13 @@ use coldfront_core::sqlstate;
 use coldfront_core::write::Origin;
 use iceberg::spec::FormatVersion;
 
-use super::{instance, json, parse, transaction};
+use super::{instance, json, parse, publishing, transaction};
 use crate::error::{self, failure};
 use crate::files::store::{File, FileStore};
 use crate::files::{convert, describe, exact, export, sandbox};
 use crate::input::Input;
 use crate::request::Request;
-use crate::server::file_jobs::{FileJob, Producer};
+use crate::server::file_jobs::{AbortOnDrop, FileJob, Producer};
 use crate::server::staged_input::StagedInput;
 use crate::server::worker::{Response, Worker};
 
@@ -64,6 +64,7 @@ pub fn files(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
                 .next(request)?
                 .map_or(Response(Kind::End, Vec::new()), |chunk| Response(Kind::Batch, chunk.encode())));
         }
+        Step::Publish(asked) => return publishing::act(worker, request, number, *asked),
         Step::Close => {
             worker.file_jobs.remove(&number);
             worker.session.inputs.remove(number);
@@ -88,7 +89,7 @@ fn new_job(worker: &mut Worker, place: &Place) -> Result<FileJob, Failure> {
         }
     };
     let store = FileStore::new(place, &instance.objects, worker.session.engine.directories.clone());
-    Ok(FileJob { store, path, files: [].into(), temporary, input: None, writer: None, chunks: None })
+    Ok(FileJob { temporary, ..FileJob::new(store, path) })
 }
 
 fn no_temporary_file(cause: std::io::Error) -> Failure {
@@ -111,15 +112,6 @@ fn start_writer(
         export::run(&store, &url, (&content, compression), &mut || Ok(reader.next_batch()?), is_canceled)
     })?);
     Ok(())
-}
-
-/// After a failure, the client must not wait for room in the input's queue.
-struct AbortOnDrop(std::sync::Arc<Input>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort("the file could not be written");
-    }
 }
 
 fn await_file(job: &mut FileJob, request: &Request) -> Result<(), Failure> {

@@ -13,6 +13,7 @@ mod history;
 mod index;
 mod inspect;
 mod prewarm;
+mod publishing;
 mod query;
 mod report;
 mod rollback;

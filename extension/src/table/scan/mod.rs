@@ -2,7 +2,7 @@
 //! an index or a query.
 
 pub(super) mod cold_bounds;
-pub(super) mod cold_scan;
+pub mod cold_scan;
 pub(super) mod comparisons;
 pub mod custom_scan;
 pub(super) mod large_values;

@@ -1,0 +1,126 @@
+-- The argument "publish" of offload(), which publishes tables at BUCKET/tables/DATABASE.
+
+CREATE OR REPLACE FUNCTION coldfront._offload_location(p_bucket text) RETURNS text
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p_bucket || '/tables/' || coldfront._path_segment(current_database());
+$$;
+
+-- Returns the tables that a location with default_every gets by itself. One with row security or with a policy of its
+-- own must be named.
+CREATE OR REPLACE FUNCTION coldfront._default_policy_tables(p coldfront.publish_location) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT DISTINCT c.oid
+      FROM coldfront.tiered_views AS v, coldfront._entry_policy(v.iceberg_table) AS o,
+           coldfront._view_of(v) AS relation, pg_class AS c
+     WHERE o.relation = 0 AND starts_with(p.url, o.bucket || '/') AND c.relkind IN ('r', 'p')
+       AND c.oid = CASE WHEN EXISTS (SELECT FROM coldfront.publish_table AS t
+                                      WHERE (t.url, t.schema_name, t.table_name) = (p.url, v.schema_name, v.table_name))
+                        THEN relation ELSE coalesce(pg_partition_root(relation), relation) END
+       AND NOT coldfront._has_row_security(c.oid);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._add_offloaded_tables(p coldfront.publish_location) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO coldfront.publish_table (url, schema_name, table_name, every, is_offloaded)
+    SELECT p.url, n.nspname, c.relname, p.default_every, true
+      FROM coldfront._default_policy_tables(p) AS relation
+      JOIN pg_class AS c ON c.oid = relation JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE NOT EXISTS (SELECT FROM coldfront.publish_table AS t
+                        WHERE (t.url, t.schema_name, t.table_name) = (p.url, n.nspname, c.relname));
+$$;
+
+-- Refuses a call before any file has moved. To name a table is to consent to the publication of all its rows.
+CREATE OR REPLACE FUNCTION coldfront._check_offload_publishing(p_caller oid, p_bucket text, p_table regclass,
+                                                               p_every interval) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._require_period('publish', p_every);
+    IF p_every IS NOT NULL AND p_bucket IS NULL THEN
+        RAISE EXCEPTION 'coldfront: publish needs a bucket' USING ERRCODE = '22023';
+    ELSIF p_every IS NOT NULL AND p_table IS NOT NULL THEN
+        PERFORM coldfront._check_publishable(p_caller, p_table, true);
+    END IF;
+END
+$$;
+
+-- Ends what earlier calls have published in another bucket, and returns the requests to wait for.
+CREATE OR REPLACE FUNCTION coldfront._end_former_publications(p_table regclass, p_bucket text, p_url text)
+    RETURNS SETOF jsonb LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v        coldfront.publish_location;
+    v_tables bigint[];
+BEGIN
+    FOR v IN SELECT * FROM coldfront.publish_location AS l
+              WHERE coalesce(url <> p_url, NOT starts_with(url, p_bucket || '/'), true)
+                AND (default_every IS NOT NULL
+                     OR EXISTS (SELECT FROM coldfront.publish_table WHERE url = l.url AND is_offloaded))
+              ORDER BY url LOOP
+        PERFORM coldfront._lock_location(v.url);
+        v_tables := ARRAY(SELECT id FROM coldfront.publish_table AS t
+                           WHERE url = v.url AND is_offloaded AND NOT is_ended
+                             AND (p_table IS NULL
+                                  OR coldfront._published_relation(t) = ANY (coldfront._relation_tree(p_table))));
+        CONTINUE WHEN v_tables = '{}' AND p_table IS NOT NULL;
+        UPDATE coldfront.publish_location SET default_every = CASE WHEN p_table IS NOT NULL THEN default_every END
+         WHERE url = v.url RETURNING * INTO v;
+        CONTINUE WHEN NOT FOUND;
+        RAISE NOTICE 'coldfront: the publication of % at % ends',
+            coalesce(p_table::text, 'the offloaded tables'), v.url;
+        RETURN NEXT coldfront._end_published_tables(
+            v.url, CASE WHEN v.default_every IS NOT NULL OR v.allows_owners
+                             OR EXISTS (SELECT FROM coldfront.publish_table WHERE url = v.url AND id <> ALL (v_tables))
+                        THEN v_tables END, false);
+    END LOOP;
+END
+$$;
+
+-- The last part of offload(), after the files have moved. Returns the requests to wait for.
+CREATE OR REPLACE FUNCTION coldfront._publish_offloaded(p_caller oid, p_table regclass, p_every interval) RETURNS jsonb
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_bucket text := (SELECT bucket FROM coldfront.offload_policy WHERE relation = coalesce(p_table, 0));
+    v_url    text := CASE WHEN p_every IS NOT NULL THEN coldfront._offload_location(v_bucket) END;
+    v_ended  jsonb[] := ARRAY(SELECT r FROM coldfront._end_former_publications(p_table, v_bucket, v_url) AS r
+                               WHERE r IS NOT NULL);
+    v        coldfront.publish_location;
+    v_id     bigint;
+    v_hint   text;
+BEGIN
+    IF v_url IS NULL THEN
+        IF v_bucket IS NOT NULL AND (coldfront._has_other_clients() OR coldfront._has_served_endpoint())
+           AND EXISTS (SELECT FROM coldfront._offloaded_entries(p_table) AS e
+                        WHERE NOT EXISTS (SELECT FROM coldfront._published_copies_of(coldfront._view_of(e)))) THEN
+            RAISE WARNING 'coldfront: other engines cannot read an offloaded table unless it is published'
+                USING HINT = 'Repeat the call with, for example, publish => ''1 hour''.';
+        END IF;
+        RETURN to_jsonb(v_ended);
+    END IF;
+    BEGIN
+        PERFORM coldfront._lock_location(v_url);
+        PERFORM coldfront._add_location(p_caller, v_url, false, false)
+          WHERE NOT EXISTS (SELECT FROM coldfront.publish_location WHERE url = v_url);
+    EXCEPTION WHEN object_not_in_prerequisite_state THEN
+        GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
+        RAISE WARNING '%', SQLERRM USING HINT = v_hint;
+        RETURN to_jsonb(v_ended);
+    END;
+    UPDATE coldfront.publish_location
+       SET is_ended = false, default_every = CASE WHEN p_table IS NULL THEN p_every ELSE default_every END
+     WHERE url = v_url RETURNING * INTO v;
+    IF p_table IS NOT NULL THEN
+        v_id := coldfront._add_published_table(p_caller, v_url, p_table, coldfront._has_row_security(p_table));
+    END IF;
+    PERFORM coldfront._add_offloaded_tables(v) WHERE p_table IS NULL;
+    UPDATE coldfront.publish_table SET (every, is_offloaded) = (p_every, true)
+     WHERE url = v_url AND coalesce(id = v_id, is_offloaded);
+    FOR v_hint IN SELECT DISTINCT coldfront._view_of(e)::text FROM coldfront._offloaded_entries(NULL) AS e
+                   WHERE p_table IS NULL AND coldfront._has_row_security(coldfront._view_of(e))
+                     AND NOT EXISTS (SELECT FROM coldfront._published_copies_of(coldfront._view_of(e))) LOOP
+        RAISE NOTICE 'coldfront: % is not published, because it has row security', v_hint
+            USING HINT = 'To give readers all its rows, name it in a call of its own.';
+    END LOOP;
+    RETURN to_jsonb(v_ended || (coldfront._request_refresh(
+        v_url, ARRAY(SELECT id FROM coldfront.publish_table WHERE url = v_url AND coalesce(id = v_id, is_offloaded)))
+                                || '{"is_lenient": true}'));
+END
+$$;

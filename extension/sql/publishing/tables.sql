@@ -1,0 +1,109 @@
+-- Finds the relation that a published name means now, and decides whether it may be published.
+
+-- See Action in common/core/src/publishing/mod.rs.
+CREATE OR REPLACE FUNCTION coldfront._ask_location(p_url text, p_action jsonb) RETURNS jsonb
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_ask_location_wrapper';
+
+-- The worker gives way to a session that waits for this lock.
+CREATE OR REPLACE FUNCTION coldfront._lock_location(p_url text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
+    SELECT coldfront._exclusive_lock(coldfront._database_key('coldfront_location:' || p_url));
+$$;
+
+-- A byte that some engine or store might not take literally becomes "~" and two digits.
+CREATE OR REPLACE FUNCTION coldfront._path_segment(p_name text) RETURNS text
+    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(CASE WHEN letter COLLATE "C" ~ '[A-Za-z0-9_-]' THEN letter
+                           ELSE regexp_replace(upper(encode(convert_to(letter, 'UTF8'), 'hex')), '..', '~\&', 'g') END,
+                      '' ORDER BY place)
+      FROM string_to_table(p_name, NULL) WITH ORDINALITY AS l (letter, place);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._published_directory(p coldfront.publish_table) RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._path_segment(p.schema_name) || '/' || coldfront._path_segment(p.table_name);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._published_name(p coldfront.publish_table) RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+    SELECT format('%I.%I', p.schema_name, p.table_name);
+$$;
+
+-- Returns the location of one table, which is what its readers are given.
+CREATE OR REPLACE FUNCTION coldfront._published_url(p coldfront.publish_table) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(root, url) || '/' || coldfront._published_directory(p)
+      FROM coldfront.publish_location WHERE url = p.url;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._metadata_name(p coldfront.publish_table) RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._published_directory(p) || '/metadata/v' || (p.metadata ->> 'current-snapshot-id')
+           || '.metadata.json';
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._published_relation(p coldfront.publish_table) RETURNS regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT c.oid FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE n.nspname = p.schema_name AND c.relname = p.table_name AND c.relkind IN ('r', 'p', 'm');
+$$;
+
+-- The policies of a parent are meant for the rows of its children, and those of a source for its rollups.
+CREATE OR REPLACE FUNCTION coldfront._has_row_security(p_table regclass) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE origin (relation) AS (
+        SELECT p_table::oid
+        UNION
+        SELECT next.relation
+          FROM origin AS o,
+               LATERAL (SELECT inhparent FROM pg_inherits WHERE inhrelid = o.relation
+                        UNION ALL
+                        SELECT source FROM coldfront.rollup_view
+                         WHERE o.relation IN (rollup, stored_table)) AS next (relation))
+    SELECT EXISTS (SELECT FROM origin JOIN pg_class ON oid = relation WHERE relrowsecurity);
+$$;
+
+-- Says why readers must not have a table, or returns NULL. A tool that rebuilds a table leaves its name unused for a
+-- while, so a missing one keeps its last snapshot for a day.
+CREATE OR REPLACE FUNCTION coldfront._why_withdrawn(p coldfront.publish_table) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN p.is_ended THEN 'it has been unpublished'
+                WHEN c.oid IS NULL
+                    THEN CASE WHEN p.missing_since < now() - interval '1 day' OR p.metadata IS NULL
+                              THEN 'no table has this name' END
+                WHEN c.relowner <> p.owner THEN 'it has another owner than when it was published'
+                WHEN NOT p.ignores_policies AND coldfront._has_row_security(c.oid) THEN 'it has row security' END
+      FROM (SELECT) AS one LEFT JOIN pg_class AS c ON c.oid = coldfront._published_relation(p);
+$$;
+
+-- Takes all objects from a table, so that readers get an error instead of old rows. The next export begins anew.
+CREATE OR REPLACE FUNCTION coldfront._withdraw_table(p_id bigint) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.publish_object SET (is_removed, removed_at, row_ids, entry) = (true, '-infinity', NULL, NULL)
+     WHERE table_id = p_id AND removed_at IS DISTINCT FROM '-infinity';
+    -- The definition stays, so that a choice still follows a renamed column.
+    UPDATE coldfront.publish_table
+       SET (metadata, refreshed_at, remaining_rows, adjusted_rows, purge_request, ends_history)
+           = (NULL, NULL, 0, 0, NULL, false),
+           state = state || '{"leaves": [], "merges": []}'
+     WHERE id = p_id
+       AND (metadata IS NOT NULL OR state -> 'leaves' <> '[]' OR purge_request IS NOT NULL OR ends_history);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._follow_names(p_url text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.publish_table AS t
+       SET missing_since = CASE WHEN missing_since IS NULL THEN now() END,
+           -- Nobody has asked for this name.
+           is_ended = is_ended OR (owner IS NULL AND missing_since IS NULL)
+     WHERE url = p_url AND (missing_since IS NULL) = (coldfront._published_relation(t) IS NULL);
+    SELECT coldfront._withdraw_table(id) FROM coldfront.publish_table AS t
+     WHERE url = p_url AND coldfront._why_withdrawn(t) IS NOT NULL;
+$$;
+
+-- Describes an error for the state of a table or a location.
+CREATE OR REPLACE FUNCTION coldfront._refresh_failure(p_state text, p_message text, p_hint text) RETURNS jsonb
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object('state', p_state, 'message', regexp_replace(p_message, '^coldfront: ', ''),
+                              'hint', nullif(p_hint, ''));
+$$;

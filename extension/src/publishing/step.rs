@@ -1,0 +1,159 @@
+//! Performs one step for all tables of a location, in one snapshot.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::{Duration, Instant},
+};
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    JsonB, Spi,
+    pg_sys::{self, Oid},
+};
+use roaring::RoaringTreemap;
+use serde_json::json;
+
+use super::{
+    candidates,
+    location::Location,
+    output::Budget,
+    state::{self, Job},
+    table::{self, Context},
+};
+use crate::{
+    catalog::{real_tables::is_real_table, table::Table},
+    error::{Error, OrRaise, Result},
+    gucs,
+    pg::{
+        catalog,
+        handles::{OpenRel, RegisteredSnapshot, Rel},
+        inval, locks,
+        memory::in_temporary_context,
+        subxact, syscache, xact,
+    },
+};
+
+/// A longer snapshot would hold back VACUUM, cutovers and DDL.
+const STEP_TIME: Duration = Duration::from_secs(4);
+/// A table that readers have gets this much even after that time, so that a first export does not delay its changes.
+const LEAST_TIME: Duration = Duration::from_millis(500);
+const LOCK_NOT_AVAILABLE: &str = "55P03";
+
+/// Returns the time of the snapshot. A table that fails has its error recorded, and keeps its state.
+///
+/// # Errors
+/// 55P03 if a statement has locked or replaced one of the tables. The step never waits for it, because holding the other
+/// tables meanwhile could deadlock a migration.
+pub fn run(url: &str) -> Result<pg_sys::TimestampTz> {
+    let (location, position) = (Location::new(url)?, xact::flush_wal());
+    // A rewrite between the snapshot and the lock would show an empty table.
+    let mut trees = BTreeMap::new();
+    for Job { relation, .. } in state::jobs(url) {
+        trees.insert(relation, lock_tree(relation.into())?);
+    }
+    let (time, snapshot) = (xact::now(), RegisteredSnapshot::latest());
+    // A cutoff that is read from now on is high enough for the snapshot.
+    inval::accept();
+    let jobs = state::jobs(url);
+    if let Some(job) = jobs.iter().find(|job| trees.get(&job.relation) != Some(&tree_of(job.relation.into()))) {
+        return Err(busy(job.relation.into()));
+    }
+    let opened: HashMap<_, _> =
+        trees.values().flatten().map(|oid| (*oid, OpenRel::open(*oid, pg_sys::NoLock))).collect();
+    let context = Context { location: &location, snapshot: snapshot.get(), position };
+    let pages = candidate_pages(&jobs, &opened, &context);
+    let deadline = Instant::now() + STEP_TIME;
+    for (job, pages) in jobs.iter().zip(pages) {
+        let deadline = if job.is_visible { deadline.max(Instant::now() + LEAST_TIME) } else { deadline };
+        let budget = Budget { deadline, rows: gucs::maintenance::pass_batch_rows() };
+        let export = || {
+            let (root, tree) = (opened[&job.relation.into()].get(), &trees[&job.relation]);
+            let leaves = leaves(root, tree.iter().map(|oid| opened[oid].get())).or_raise();
+            let outcome = table::export(&context, job, (root, &leaves), pages, budget).or_raise();
+            Spi::run_with_args("SELECT coldfront._end_export($1, $2)", &[job.id.into(), JsonB(json!(outcome)).into()])
+        };
+        // SAFETY: only the tables of the state keep anything of this work.
+        let recorded =
+            unsafe { in_temporary_context(|| subxact::attempt_with_report(export)) }.unwrap_or_else(|failure| {
+                let arguments = [job.id.into(), failure.sqlstate.into(), failure.message.into(), failure.hint.into()];
+                Spi::run_with_args("SELECT coldfront._fail_export($1, $2, $3, $4)", &arguments)
+            });
+        recorded.expect("the query is valid");
+    }
+    Ok(time)
+}
+
+/// Returns a table and its descendants, except for the temporary ones.
+fn tree_of(root: Oid) -> Vec<Oid> {
+    let mut all = catalog::with_descendants(root, pg_sys::NoLock);
+    all.retain(|oid| {
+        syscache::class(*oid).is_some_and(|class| class.relpersistence as u8 != pg_sys::RELPERSISTENCE_TEMP)
+    });
+    all
+}
+
+fn lock_tree(root: Oid) -> Result<Vec<Oid>> {
+    let lock = |relation: Oid| locks::try_relation_to_read(relation).then_some(()).ok_or_else(|| busy(root));
+    lock(root)?;
+    let tree = tree_of(root);
+    for relation in &tree {
+        lock(*relation)?;
+        let parts = is_real_table(*relation).then(|| Table::find(*relation)).flatten();
+        parts.iter().flat_map(|table| [table.foreign_table, table.delta]).flatten().try_for_each(lock)?;
+    }
+    Ok(tree)
+}
+
+fn busy(table: Oid) -> Error {
+    let message = format!("coldfront: another statement has locked {}", catalog::qualified_name(table));
+    Error::refused(LOCK_NOT_AVAILABLE, message, "The refresh continues when its transaction has ended.")
+}
+
+/// Returns the relations of a tree that store rows, or an error if one of them cannot be compared.
+pub fn leaves<'a>(root: Rel<'_>, tree: impl Iterator<Item = Rel<'a>>) -> Result<Vec<Rel<'a>>> {
+    let mut leaves = Vec::new();
+    for relation in tree {
+        let class = relation.class();
+        let problem = match class.relkind as u8 {
+            pg_sys::RELKIND_PARTITIONED_TABLE => continue,
+            pg_sys::RELKIND_MATVIEW if !class.relispopulated => "has not been populated",
+            pg_sys::RELKIND_RELATION | pg_sys::RELKIND_MATVIEW
+                if class.relam == pg_sys::HEAP_TABLE_AM_OID || is_real_table(relation.oid()) =>
+            {
+                leaves.push(relation);
+                continue;
+            }
+            _ => "is neither a heap table, a tiered table nor a writable Iceberg table",
+        };
+        let [root, name] = [root.oid(), relation.oid()].map(catalog::qualified_name);
+        let message =
+            format!("coldfront: cannot publish {root}, because {} {problem}", if root == name { "it" } else { &name });
+        let hint = "Publish the tables that store its rows, or a materialized view of it.";
+        return Err(Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint));
+    }
+    Ok(leaves)
+}
+
+/// Returns for each job the pages that may have changed in those of its heaps that can be compared. The WAL is read only once.
+fn candidate_pages(
+    jobs: &[Job],
+    opened: &HashMap<Oid, OpenRel>,
+    context: &Context<'_>,
+) -> Vec<HashMap<Oid, RoaringTreemap>> {
+    let (xmax, mut owners, mut heaps) =
+        (xact::widened(context.snapshot.xmax()).cast_unsigned(), Vec::new(), Vec::new());
+    for (at, job) in jobs.iter().enumerate() {
+        for leaf in job.state.iter().flat_map(|state| &state.leaves) {
+            let table = opened.get(&leaf.relation.into()).map(OpenRel::get);
+            if let Some(table) = table.filter(|table| leaf.heap.continues(*table, context.position, xmax)) {
+                owners.push((at, table.oid()));
+                heaps.push((table, &leaf.heap));
+            }
+        }
+    }
+    let mut all = vec![HashMap::new(); jobs.len()];
+    for ((at, relation), pages) in owners.into_iter().zip(candidates::find(&heaps)) {
+        all[at].insert(relation, pages);
+    }
+    all
+}
