@@ -6,7 +6,7 @@ SHELL := /bin/bash
 .PHONY: twin twin-once twin-canaries twin-background fuzz model bench reference site package advisories
 .PHONY: qualify qualify-report qualify-save release release-data
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
-BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys rows indexes rollups idle scale,$(WHAT))
+BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys rows indexes rollups idle scale publish,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter sessions,$(WHAT)),many_sessions.py,$(if $(filter everyday application shapes plans searches migrations,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))))
 INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py
 # Only the command line selects a topic or a version, so that a variable in the environment cannot shorten a full run.
