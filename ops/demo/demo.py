@@ -122,14 +122,15 @@ def read_on_standby(out: Transcript, db: Connection, totals: list[Row]) -> None:
 
 
 def read_with_duckdb(out: Transcript, db: Connection, extensions: str) -> int:
-    """Returns the number of rows that DuckDB finds in the Iceberg table."""
-    out.heading("5. The cold rows are an open Iceberg table, which DuckDB on this server reads directly")
-    location = value(db, "SELECT metadata_location FROM coldfront_catalog.iceberg_tables")
-    query = "SELECT count(*) FROM iceberg_scan($metadata_file)"
+    """Returns the number of rows that DuckDB finds in the published table."""
+    out.heading("5. One more call publishes the table for other engines, with all its rows")
+    location = f"{os.environ['PGHOST']}/lake"
+    show(out, db, f"CALL coldfront.publish('{location}', tables => '{{flights}}')")
+    query = f"SELECT count(*) FROM iceberg_scan('{location}/public/flights')"
     out.command("duckdb>", query)
     with duckdb.connect(config={"extension_directory": extensions, "autoinstall_known_extensions": False}) as reader:
         reader.execute("LOAD avro; LOAD iceberg")
-        rows = reader.execute(query, {"metadata_file": location}).fetchall()
+        rows = reader.execute(query).fetchall()
     out.table(["count"], rows)
     return int(rows[0][0])
 
@@ -144,10 +145,10 @@ def main(data: Path, extensions: str) -> None:
         tier(out, db)
         compare_queries(out, db, on_heap)
         read_on_standby(out, db, totals)
-        in_iceberg = read_with_duckdb(out, db, extensions)
+        published = read_with_duckdb(out, db, extensions)
         cold = value(db, "SELECT cold_rows FROM coldfront.status")
-    if in_iceberg != cold:
-        sys.exit(f"demo: DuckDB has found {in_iceberg} of {cold} cold rows")
+    if published != totals[0][0]:
+        sys.exit(f"demo: DuckDB has found {published} of {totals[0][0]} rows")
     if picture := os.environ.get("PICTURE"):
         Path(picture).write_text(out.as_svg())
     if os.environ.get("PSQL") == "1":
@@ -156,7 +157,7 @@ def main(data: Path, extensions: str) -> None:
         print("\nThe servers are temporary. To explore the table in psql, run `make demo PSQL=1`.")
     if os.environ["PROFILE"] == "debug":
         print("This is a debug build, which is slower. For real times, add PROFILE=release.")
-    print(f"demo: {in_iceberg} rows in the Iceberg table; {totals[0][0] - in_iceberg} hot and {cold} cold rows in the tiered table")
+    print(f"demo: {published} rows in the published table; {totals[0][0] - cold} hot and {cold} cold rows in the tiered table")
 
 
 if __name__ == "__main__":

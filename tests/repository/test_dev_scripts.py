@@ -78,7 +78,7 @@ def test_the_demo_runs_on_its_own_server_and_removes_it(tmp_path):
     # The demo treats 2014-01-02 as today, and keeps 30 days hot.
     cold = sum(line.split(",")[-1] < "2013-12-03" for line in sample[1:])
     hot = len(sample) - 1 - cold
-    assert lines[-1] == f"demo: {cold} rows in the Iceberg table; {hot} hot and {cold} cold rows in the tiered table"
+    assert lines[-1] == f"demo: {hot + cold} rows in the published table; {hot} hot and {cold} cold rows in the tiered table"
     drawn = "".join(ElementTree.parse(picture).getroot().itertext()).strip()
     assert "coldfront.tier_table(" in drawn and drawn in done.stdout
     assert not Path(re.search(r"/tmp/coldfront-demo\.\w+", done.stdout)[0]).exists()
