@@ -19,6 +19,7 @@ from conftest import SCRATCH
 from examples import Block, Terminal, blocks, examples, matches
 from mesh import Mesh
 from ports import free_port
+from rest_endpoint import new_duckdb
 from stack import REPO, wait_until
 from stored import RELEASES
 
@@ -28,7 +29,7 @@ README, GUIDES = REPO / "README.md", REPO / "docs/guides"
 ARCHIVER = REPO / "docs/operations/archiver.md"
 TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), ARCHIVER, REPO / "docs/operations/services.md", REPO / "docs/reference/pushdown.md"]
 WITH_OWN_TEST = {"README.md", "archiver.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "offloading.md", "replica.md"}
-WITH_OWN_TEST |= {"kubernetes.md", "trino.md"}
+WITH_OWN_TEST |= {"kubernetes.md", "publishing.md"}
 WITH_OWN_TEST |= {"containers.md"}  # This belongs to `make test-external WHAT=image` and `make test-external WHAT=guest`.
 SELF_CONTAINED = [
     example
@@ -38,7 +39,7 @@ SELF_CONTAINED = [
 ]
 OPERATIONS = [page for page in sorted((REPO / "docs/operations").glob("*.md")) if "\n## Example\n" in page.read_text()]
 FOR_USERS = [README, REPO / "CHANGELOG.md", *(page for page in sorted((REPO / "docs").rglob("*.md")) if page.parent.name != "internals")]
-NOT_RUN_MAX = 2
+NOT_RUN_MAX = 1
 _numbers = itertools.count(1)
 
 
@@ -58,7 +59,7 @@ def terminal(bare):
         db.execute(f"ALTER DATABASE {database} SET search_path = public")
     with bare.connect(dbname=database) as db:
         db.execute("CREATE EXTENSION coldfront")
-    return Terminal(bare.pg, database)
+    return Terminal(bare.pg, database, {"/srv/lake": f"{bare.run_dir}/lake-{database}"})
 
 
 class UnjoinedMesh(Mesh):
@@ -104,12 +105,23 @@ def test_offloading(terminal, bucket_store):
     terminal.run(examples(GUIDES / "offloading.md"))
 
 
-def test_trino(terminal, bucket_store):
-    terminal.placeholders = with_bucket(bucket_store) | {"bucket/cold": "bucket/trino"}
+def test_publishing(terminal, bucket_store):
+    page, terminal.placeholders = GUIDES / "publishing.md", with_bucket(bucket_store)
+    terminal.run(examples(page))
+
+    def for_reader(part: str) -> str:
+        [text] = [block.text for block in blocks(page) if part in block.text]
+        text = text.replace("reader key", KEY).replace("reader secret", SECRET).replace("https://s3.example.com", bucket_store.url)
+        return text.replace("'s3.example.com'", f"'127.0.0.1:{bucket_store.cloud.port}', USE_SSL false")
+
+    with new_duckdb() as reader:
+        assert reader.execute(for_reader("CREATE SECRET")).fetchall() == [(3, 60)]
+        assert reader.execute(for_reader("SET VARIABLE")).fetchall() == [("ada", 60)]
+    variables = {}
+    exec(for_reader("StaticTable"), variables)
+    assert sorted(variables["orders"]["total"].to_pylist()) == [10, 20, 30]
     with terminal.server.connect(dbname=terminal.database) as db:
-        bucket_store.give_key(db)
-        terminal.run(examples(GUIDES / "trino.md"))
-        assert db.execute("SELECT published_location IS NOT NULL FROM coldfront.offload_status").fetchall() == [(True,)]
+        db.execute("CALL coldfront.unpublish('s3://bucket/lake')")
 
 
 def test_kubernetes(terminal, bucket_store):
@@ -136,8 +148,10 @@ def test_the_tutorial(bucket_store):
         with server.connect(dbname="shop") as db:
             db.execute("CREATE EXTENSION coldfront")
         sizes_and_estimates = r"\b\d+ (?:[kM]B|bytes)\b|about \d+ of its \d+|\d\d:\d\d:\d\d"
+        # A call that takes some seconds reports its progress first.
+        progress_and_place = r"(?:NOTICE: +coldfront: (?:waiting|exporting).*\n)*NOTICE(?=.* is published at)|\S+(?=/lake/)"
         places = {"/tmp/": f"{server.run_dir}/", **with_bucket(bucket_store)}
-        terminal = Terminal(server.pg, "shop", places, shows_notices=True, varying=sizes_and_estimates)
+        terminal = Terminal(server.pg, "shop", places, shows_notices=True, varying=f"{sizes_and_estimates}|{progress_and_place}")
         terminal.run(blocks(REPO / "docs/tutorial.md"))
 
 
@@ -274,7 +288,8 @@ def test_the_index_lists_every_page():
 
 def test_few_blocks_escape_the_comparison():
     found = [block for page in TUTORIALS for block in blocks(page)]
-    assert len([block for block in found if block.reason_not_run]) <= NOT_RUN_MAX
+    # Other tests run the blocks for DuckDB.
+    assert len([block for block in found if block.reason_not_run and "DuckDB's SQL" not in block.reason_not_run]) <= NOT_RUN_MAX
     assert [block.location for block in found if block.language in {"", "text"} or (block.output and not block.is_example)] == []
 
 

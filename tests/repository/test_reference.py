@@ -38,7 +38,7 @@ def undocumented(names: set[str], page: str) -> list[str]:
     return sorted(names - set(re.findall(r"[\w.-]+", code)))
 
 
-@pytest.mark.parametrize(("routine", "first"), [("tier_table", 2), ("erase_deleted_rows", 2), ("advise", 3)])
+@pytest.mark.parametrize(("routine", "first"), [("tier_table", 2), ("erase_deleted_rows", 2), ("publish", 2), ("advise", 3)])
 def test_each_argument_is_explained(db, routine, first):
     """PostgreSQL has no comments on arguments and result columns, so these tables are not generated."""
     section = (REPO / "docs/reference/functions.md").read_text().partition(f"### {routine}\n")[2].partition("\n#")[0]
@@ -49,6 +49,6 @@ def test_each_argument_is_explained(db, routine, first):
 def test_metrics():
     """The names come from the source, because a program exposes a metric only after it has recorded a value."""
     source = "".join(path.read_text() for crate in ("archiver", "common", "compactor", "endpoint", "engine") for path in (REPO / crate).rglob("*.rs"))
-    names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|endpoint|engine|gateway|rollup|status)_\w+)"', source))
+    names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|endpoint|engine|gateway|published|rollup|status)_\w+)"', source))
     assert "coldfront_engine_sessions" in names
     assert undocumented(names, "metrics.md") == []
