@@ -53,7 +53,7 @@ def db(site, bucket_store):
         ("'s3://lake', min_size => NULL", "22023", "min_size"),
         ("'s3://lake', min_size => 'large'", "22023", "invalid size"),
         ("'s3://lake', dry_run => NULL", "22004", "dry_run"),
-        ("NULL, publish => '1 hour'", "22023", "need a bucket"),
+        ("NULL, publish => '1 hour'", "22023", "needs a bucket"),
         ("'s3://lake', 'plain'", "42809", "plain is not a table"),
     ],
 )

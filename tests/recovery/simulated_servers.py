@@ -17,10 +17,11 @@ SIBLING = "sibling"
 SQL = Path(__file__).parents[2] / "extension/sql"
 # The functions that run unchanged. Any other one that they call does nothing, unless it is in STUBS.
 FILES = """lake/original lake/server_identity lake/succession lake/run_marks lake/file_owner lake/copy_guard lake/table_owner
-    lake/unaccounted_commits offload/inheritance offload/publication offload/horizon monitoring/check_copies monitoring/check_buckets"""
+    lake/unaccounted_commits offload/inheritance publishing/copies offload/horizon monitoring/check_copies monitoring/check_buckets"""
 OTHERS = """take_over take_over_dropped_tables make_independent _make_independent _is_own_table _upkeep_tasks _check_found_table _error_of
-    _owner_id _entry_policy _offload_obstacle _registered _kind _view_of _lake_is_embedded _can_list _identify _with_position _unix_ms _published_names
-    _end_succession _original_database _template_database _note_template _neighbor_of"""
+    _owner_id _entry_policy _offload_obstacle _registered _kind _view_of _lake_is_embedded _can_list _identify _with_position _unix_ms
+    _end_succession _original_database _template_database _note_template _neighbor_of _add_location _survey_location _admit_refresh
+    _keeps_location _point_readers"""
 STUBS = {
     "_server_id": "SELECT current_setting('model.timeline') || '/' || last_value FROM coldfront.stamp",
     "_renew_directory_stamp": "SELECT setval('coldfront.stamp', nextval('model.stamps'))",
@@ -42,8 +43,11 @@ STUBS = {
             THEN jsonb_build_object('strays', current_setting('model.strays')::jsonb - ARRAY(SELECT jsonb_array_elements_text($1 -> 'excused')))
         WHEN $1 ->> 'task' = 'first_commit' THEN $1 -> 'files' -> 0
         WHEN $1 ->> 'task' = 'identify' THEN jsonb_build_object('token', model.get('token of ' || ($1 ->> 'table'))) ELSE 'false' END""",
-    "_ask_bucket": """SELECT CASE $2 ->> 'action' WHEN 'read_marks' THEN to_jsonb(model.get($2 ->> 'uuid'))
-        WHEN 'write_marks' THEN model.put($2 ->> 'uuid', $2 ->> 'text') END""",
+    "_ask_location": """SELECT CASE WHEN $2 ->> 'action' = 'survey' THEN jsonb_build_object('index', model.get('index'))
+        WHEN $2 ->> 'action' = 'put' THEN model.put('index', $2 #>> '{objects, 0, 1}')
+        WHEN $2 ->> 'text' IS NULL THEN to_jsonb(model.get($2 ->> 'uuid')) ELSE model.put($2 ->> 'uuid', $2 ->> 'text') END""",
+    # Each start may be a reboot.
+    "_lister_id": "SELECT coldfront._owner_id() || '/' || current_setting('model.run')",
     # An embedded catalog always has the token of its own database.
     "_lake_property": "SELECT model.get('token of ' || $1) WHERE NOT coldfront._lake_is_embedded()",
     "_set_lake_property": "SELECT model.put('token of ' || $1, $3)",
@@ -54,7 +58,6 @@ STUBS = {
     "_switch_lake_table": """UPDATE coldfront.tiered_views SET (iceberg_table, table_uuid) = ($2, $2);
         DELETE FROM coldfront.lake_token WHERE iceberg_table <> $2; DELETE FROM coldfront.newer_metadata""",
     "_offload_policy": "SELECT * FROM coldfront.offload_policy",
-    "_publication_is_due": "SELECT true",
     "_shown_error": "SELECT $3",
 }
 BUILT_INS = {

@@ -35,10 +35,16 @@ CREATE = f"""INSERT INTO coldfront.tiered_views VALUES ('public', 't', '{FIRST_T
     INSERT INTO coldfront.lake_token VALUES ('{FIRST_TABLE}', '{{first}}'); SELECT model.put('token of {FIRST_TABLE}', 'first');
     INSERT INTO coldfront.server_identity (server, machine, data_directory, predecessors)
     VALUES (coldfront._server_id(), coldfront._machine(), current_setting('data_directory'), '{{}}')"""
-PUBLISH = """SELECT coldfront._name_bucket('s3://b'); INSERT INTO coldfront.offload_policy VALUES (0, 's3://b', NULL, '1 minute', 0);
+OFFLOAD = """SELECT coldfront._name_bucket('s3://b'); INSERT INTO coldfront.offload_policy VALUES (0, 's3://b', NULL, 0);
     UPDATE coldfront.offload_bucket SET survey = '{"used_bytes": 0, "unused_bytes": 1000000000}'"""
+NAME_LOCATION = "coldfront._add_location(0, 's3://b/tables/d', false, false)"
+ADMIT = "SELECT coldfront._admit_refresh(l) FROM coldfront.publish_location AS l"
+REFRESH = """UPDATE coldfront.publish_location SET refresh = refresh + 1, is_pointed = false, taken = requested,
+        index = jsonb_build_object('publisher', coldfront._owner_id(), 'refresh', refresh + 1, 'token', gen_random_uuid());
+    SELECT coldfront._point_readers(l) FROM coldfront.publish_location AS l"""
 CHECK = """SELECT problem, remedy FROM coldfront.tiered_views AS v, coldfront._check_found_table(v, '1 min')
-    UNION ALL SELECT problem, remedy FROM coldfront._check_copies('1 min') UNION ALL SELECT problem, remedy FROM coldfront._check_buckets('1 min')"""
+    UNION ALL SELECT problem, remedy FROM coldfront._check_copies('1 min') UNION ALL SELECT problem, remedy FROM coldfront._check_buckets('1 min')
+    UNION ALL SELECT why, coldfront._origin_advice() FROM coldfront.publish_location AS l, coldfront._why_not_publisher(l) AS why WHERE why IS NOT NULL"""
 CALL = r"SELECT \w+\.(?:take_over|dismiss_copies|make_independent)\([^)]*\)"
 _numbers = count(1)
 
@@ -86,14 +92,14 @@ class World:
     def __init__(self, schemas: Schemas, lake: str, seed: int) -> None:
         self.schemas, self.lake, self.dice, self.now = schemas, lake, random.Random(f"{lake} {seed}"), 1.8e9
         self.log, self.seen, self.namesakes = [f"{lake}, seed {seed}"], Counter(), {}
-        self.marks, self.commits, self.publication, self.action = {}, {}, "null", "publish" if lake == "bucket" else "write"
+        self.marks, self.commits, self.action = {}, {}, "publish" if lake == "bucket" else "write"
         schemas.begin(lake)
         self.first = Line()
         facts = {"timeline": "1/00000001", "machine": "first", "data_directory": "/first", "was_standby": False, "history": "", "run": "", "started_at": 0}
         self.first.original = server = Server(SCHEMAS[0], self.first, facts)
         self.servers = [server]
         schemas.fill(server.schema, None)
-        self.run(server, CREATE + (f";{PUBLISH}" if lake == "bucket" else ""))
+        self.run(server, CREATE + (f";{OFFLOAD}; SELECT {NAME_LOCATION}" if lake == "bucket" else ""))
         self.start(server)
 
     def run(self, server: Server, statement: str) -> list[tuple]:
@@ -148,7 +154,7 @@ class World:
         if self.run(server, "SELECT coldfront._note_run()")[0][0]:
             self.run(server, "SELECT coldfront._renew_mark()")
         # A limit: until the call, a server that has moved or was displaced leaves no marks in a bucket, and so counts as silent.
-        if self.lake == "bucket" and (server.has_moved or self.run(server, "SELECT 1 FROM coldfront.offload_bucket WHERE named_on = 'unknown'")):
+        if self.lake == "bucket" and (server.has_moved or not self.run(server, "SELECT coldfront._marks_location()")[0][0]):
             return
         self.marks[self.identity(server)] = self.now
         for name, marks in server.readings.items():
@@ -172,12 +178,10 @@ class World:
         return self.allows(server, "coldfront._require_file_owner($table, NULL)")
 
     def publishes(self, server: Server) -> bool:
-        """Follows compactor/src/offload/publish.rs."""
-        due = self.run(server, "SELECT coldfront._due_publication($table)")[0][0]
-        if not due or self.run(server, f"SELECT obstacle FROM coldfront._admit_publication($table, '{self.publication}')")[0][0]:
+        """Follows the phases of publishing/schedule.sql."""
+        if self.run(server, ADMIT) != [(True,)]:
             return False
-        self.publication, place = json.dumps(due["mark"]), json.dumps({"location": "s3://b/t", "names": due["names"]})
-        self.run(server, f"SELECT coldfront._note_published($table, '{self.publication}', '{place}', '{{}}'), coldfront._end_publication($table, NULL)")
+        self.run(server, REFRESH)
         for other in self.servers:
             other.was_replaced &= server is not self.first.original
         return True
@@ -307,13 +311,13 @@ class World:
         self.schemas.fill(SIBLING, server.schema)
         return replace(server, schema=SIBLING, facts=server.facts | facts)
 
-    def could_serve(self, database: Server, mark: str = "null") -> bool:
+    def could_serve(self, database: Server) -> bool:
         """Whether a database would write or publish if all other servers were silent."""
         self.run(database, "UPDATE coldfront.server_identity SET has_marked = true; DELETE FROM coldfront.predecessor WHERE NOT is_dismissed")
         if self.lake == "rest":
             return self.run(database, "SELECT coldfront._may_change_tables(noted_by) FROM coldfront.lake_token")[0][0]
         self.run(database, "DELETE FROM coldfront.server_run")
-        return self.run(database, f"SELECT coldfront._due_publication($table) IS NOT NULL AND coldfront._publication_obstacle($table, '{mark}') IS NULL")[0][0]
+        return bool(self.run(database, "SELECT 1 FROM coldfront.publish_location AS l WHERE coldfront._is_own_location(l)"))
 
     def require_copy(self, sibling: Server, server: Server) -> None:
         """A database of a rehearsal shares only the data directory with the one that has become independent."""
@@ -331,7 +335,7 @@ class World:
         copy, declared = self.sibling(server, database=2), "SELECT coldfront._declared_copy()"
         if self.lake == "bucket":
             # The original wants to remove files. Then comes the call after a failover, or a policy for another table.
-            self.run(copy, "SELECT coldfront.make_independent('public', 't'); DELETE FROM coldfront.published_table")
+            self.run(copy, "SELECT coldfront.make_independent('public', 't'); UPDATE coldfront.publish_location SET database_name = 'template'")
             copy.table = self.run(copy, "SELECT iceberg_table FROM coldfront.tiered_views")[0][0]
             self.run(copy, self.dice.choice(["SELECT", "SELECT coldfront.take_over()", "SELECT coldfront._name_bucket('s3://b')"]))
             self.require(not self.could_serve(copy), server, "has a template copy that publishes")
@@ -340,12 +344,11 @@ class World:
         self.run(copy, "SELECT coldfront._end_succession()")
         self.require(self.run(copy, declared) == self.run(server, declared), server, "was made a copy by a template copy")
 
-    def name_first_bucket(self, server: Server) -> None:
-        """A database of a rehearsal that had no bucket is given the path in which its original has begun to publish since."""
+    def name_location_again(self, server: Server) -> None:
+        """A database of a copy that does not know the location is given it, as by a script that has run on the original."""
         database = self.sibling(server)
-        mark = json.dumps({"owner": self.run(database, "SELECT * FROM coldfront._predecessors()")[0][0]})
-        self.run(database, f"DELETE FROM coldfront.published_table; DELETE FROM coldfront.offload_policy; DELETE FROM coldfront.offload_bucket; {PUBLISH}")
-        self.require(not self.could_serve(database, mark), server, "replaces a publication that it has not inherited")
+        self.run(database, "DELETE FROM coldfront.publish_location")
+        self.require(not self.allows(database, NAME_LOCATION), server, "replaces a publication that it has not inherited")
 
     def follow_remedy(self, server: Server) -> bool:
         """Makes the call that fits the truth if check() offers one, and otherwise pastes the remedy."""
@@ -444,8 +447,8 @@ class World:
                     self.wait(self.dice.choice([1, 1, 3, 3, 7]))
         if self.lake != "warehouse" and self.running():
             self.copy_template(server := self.dice.choice(self.running()))
-            if self.lake == "bucket" and server.readings:
-                self.name_first_bucket(server)
+            if self.lake == "bucket" and self.run(server, "SELECT model.get('index')")[0][0]:
+                self.name_location_again(server)
         self.tidy_up()
         return self.seen
 
@@ -497,24 +500,25 @@ NEEDS = {
     "bucket backup copy stop wait": [
         ("_state_horizon", "cause IS NOT NULL", "false"),
         ("_inferred_identity", "v.originals := v.predecessors", "NULL"),
-        ("_is_own_bucket", "coldfront._succeeds(named_on)", "true"),
-        ("_end_inherited_publications", "SET publish = NULL", "SET publish = publish"),
+        ("_is_own_location", "coldfront._succeeds(p.named_on)", "true"),
     ],
     "bucket promotion failover": [
-        ("_is_own_bucket", "named_in = coldfront._database_oid()", "true"),
-        ("_succeed_predecessors", "named_in NOT IN (SELECT oid FROM pg_database)", "true"),
-        ("_end_succession", "named_in <> coldfront._database_oid()", "false"),
+        ("_is_own_location", "p.named_in = coldfront._database_oid()", "true"),
+        ("_claim_locations", "named_in NOT IN (SELECT oid FROM pg_database)", "true"),
+        ("_has_locations", "named_in <> coldfront._database_oid()", "false"),
     ],
-    "bucket clone copy stop wait": [("_is_own_bucket", "NOT coldfront._has_moved()", "true")],
-    "bucket twin copy wait": [("_publication_obstacle", "coldfront._awaits_marks()", "false")],
-    "bucket promotion failover start wait": [("_publication_obstacle", "NOT coldfront._owns_location(v, p_mark)", "false")],
+    "bucket clone copy stop wait": [("_is_own_location", "coalesce(place = p.moved_to, place IS NULL)", "true")],
+    "bucket twin copy wait": [
+        ("_why_publisher_waits", "coldfront._awaits_marks()", "false"),
+        ("_may_replace_index", "(p_found -> 'refresh' < p.index -> 'refresh') IS TRUE", "true"),
+    ],
+    "bucket promotion failover start wait": [("_keeps_location", "coldfront._may_replace_index(p, coldfront._found_index(p_survey))", "true")],
     "bucket promotion copy stop wait": [
-        ("_publication_obstacle", "coldfront._predecessor_seen_at(p_reads_marks => false)", "NULL"),
-        ("_publication_obstacle", "coldfront._awaits_predecessor()", "false"),
-        ("_owns_location", "p.is_claimed", "false"),
-        ("_succeed_predecessors", "SET named_on = coldfront._server_id()", "SET named_on = named_on"),
-        ("_renounce_buckets", "SET originals = predecessors", "SET originals = originals"),
+        ("_why_publisher_waits", "seen IS NOT NULL", "false"),
+        ("_may_replace_index", "p.named_on <> coldfront._server_id()", "true"),
+        ("_renounce_predecessors", "SET originals = predecessors", "SET originals = originals"),
     ],
+    "bucket backup failover start wait": [("_may_replace_index", "p.is_claimed", "false")],
 }
 RULES = {f"{rule[0]}: {rule[1]}": (histories.split(), rule) for histories, rules in NEEDS.items() for rule in rules}
 

@@ -352,24 +352,26 @@ def test_offloaded_and_published_files_stay_in_use(bucket_store, is_restored):
                           UPDATE coldfront.server_identity SET (server, predecessors) = (coldfront._server_id(), predecessors || server)""")
         db.execute(UPDATE)
         bucket_store.give_key(db)
+        (location,) = db.execute("TABLE kept.location").fetchone()
         if is_restored:
-            fails(db, "SELECT coldfront._published_state(coldfront._entry_of('kept.published'))", "55000")
+            assert "another server" in str(fails(db, f"CALL coldfront.publish('{location.removesuffix('/kept/published')}')", "55000"))
             db.execute("SELECT coldfront.take_over()")
         assert set(buckets.stub_files(server.pg).values()) <= bucket_store.objects(stored.BUCKET).keys()
         assert_equal_to_heap(db, relations)
-        (location,) = db.execute("TABLE kept.location").fetchone()
-        assert published.location_of(db, "kept.published") == location
+        status = "SELECT relation::text, publish::text, published_location FROM coldfront.offload_status WHERE published_at IS NOT NULL"
+        assert wait_until("the first refresh", lambda: db.execute(status).fetchall(), 120, server.pg.log) == [("kept.published", "01:00:00", location)]
         assert published.read_with_duckdb(bucket_store, location) == published.read_with_pyiceberg(bucket_store, location) == db.execute(twin).fetchall()
-        (served,) = db.execute("SELECT coldfront._published_state(coldfront._entry_of('kept.published'))").fetchone()
-        assert served["metadata"]["properties"]["gc.enabled"] == "false"
+        table = published.load(bucket_store, location)
+        assert table.properties["gc.enabled"] == "false"
+        assert {task.file.file_path.rpartition("/")[0] for task in table.scan().plan_files()} == {f"{location}/published-files"}
 
         for relation in relations:
             change(db, relation, "UPDATE {} SET v = 'after' WHERE id = 100", "DELETE FROM {} WHERE id = 102")
             db.execute("SELECT coldfront.drain(%s)", [relation])
         buckets.offload(db, stored.BUCKET, "kept.published", "publish => '1 hour'")
-        assert published.read_with_duckdb(bucket_store, location) == db.execute(twin).fetchall()
         # The stored lists of the bucket must protect its objects from this release's command.
         buckets.expire_bucket(server.pg, "--oldest-backup", date.today())
+        assert published.read_with_duckdb(bucket_store, location) == db.execute(twin).fetchall()
         buckets.empty_caches(server.pg)
         with server.connect() as db:
             assert_equal_to_heap(db, relations)

@@ -12,6 +12,23 @@ CREATE OR REPLACE FUNCTION coldfront._has_moved() RETURNS boolean
       FROM coldfront._current_identity() AS i;
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._place() RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._machine() || ':' || current_setting('data_directory');
+$$;
+
+-- Returns the place of a server that has moved, and may therefore be a clone, or else NULL.
+CREATE OR REPLACE FUNCTION coldfront._new_place() RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._place() WHERE coldfront._has_moved();
+$$;
+
+-- Unlike _server_id(), this differs in a clone that has moved.
+CREATE OR REPLACE FUNCTION coldfront._server_and_place() RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT concat_ws(' ', coldfront._server_id(), coldfront._new_place());
+$$;
+
 -- Says why this server may be a copy, or returns NULL.
 CREATE OR REPLACE FUNCTION coldfront._why_maybe_copy() RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

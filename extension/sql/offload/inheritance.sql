@@ -27,6 +27,7 @@ BEGIN
     PERFORM coldfront._record_identity();
     UPDATE coldfront.server_identity SET originals = '{}' WHERE server = coldfront._server_id();
     PERFORM coldfront._confirm_origin();
+    UPDATE coldfront.offload_bucket SET named_on = coldfront._server_and_place();
 END
 $$;
 
@@ -36,5 +37,6 @@ CREATE OR REPLACE FUNCTION coldfront._name_bucket(p_url text) RETURNS void
     SELECT coldfront._renounce_predecessors()
      WHERE NOT EXISTS (SELECT FROM coldfront.offload_bucket) AND NOT EXISTS (SELECT FROM coldfront.publish_location)
        AND coldfront._has_private_tables_only() AND NOT coldfront._has_moved();
-    INSERT INTO coldfront.offload_bucket (url) VALUES (p_url) ON CONFLICT DO NOTHING;
+    INSERT INTO coldfront.offload_bucket (url, named_on) VALUES (p_url, coldfront._server_and_place())
+        ON CONFLICT DO NOTHING;
 $$;

@@ -8,12 +8,6 @@
 CREATE OR REPLACE FUNCTION coldfront._wake_publisher() RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', '_wake_publisher_wrapper';
 
--- Returns the place of a server that has moved, and may therefore be a clone, or else NULL.
-CREATE OR REPLACE FUNCTION coldfront._new_place() RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._machine() || ':' || current_setting('data_directory') WHERE coldfront._has_moved();
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._is_own_location(p coldfront.publish_location) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p.named_in = coldfront._database_oid() AND coldfront._succeeds(p.named_on)
@@ -66,45 +60,87 @@ CREATE OR REPLACE FUNCTION coldfront._may_replace_index(p coldfront.publish_loca
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p_found IS NULL OR p.is_claimed OR p_found ->> 'token' IN (p.found_token, p.index ->> 'token')
                     THEN true
-                -- This database has forgotten the location, and has been given it again.
-                WHEN publisher = coldfront._owner_id() THEN p.pointed_by IS NULL
-                -- A standby can lack the last refreshes. A predecessor that writes after its successor has taken the
-                -- location back.
+                -- An earlier file has been put back. A clone has the same identity, and so a database that has only
+                -- just named the location cannot claim any.
+                WHEN publisher = coldfront._owner_id() THEN (p_found -> 'refresh' < p.index -> 'refresh') IS TRUE
+                -- A standby can lack the last refreshes at a location that it has inherited. Once it has published
+                -- there, a predecessor that writes again has taken the location back.
                 ELSE coldfront._is_this_database(publisher)
                      AND coldfront._succeeds(regexp_replace(publisher, '/\d+', ''))
+                     AND p.named_on <> coldfront._server_id()
                      AND p.pointed_by IS DISTINCT FROM coldfront._owner_id() END
       FROM (SELECT p_found ->> 'publisher') AS f (publisher);
 $$;
 
--- Returns the location in which this database leaves its marks, unless the lake has them. See lake/run_marks.sql.
+-- Returns a location in which this database leaves its marks, unless the lake has them. See lake/run_marks.sql. One
+-- that has been ended counts, because a rehearsal must not remove the objects of its running original.
 CREATE OR REPLACE FUNCTION coldfront._marks_location() RETURNS text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT url FROM coldfront.publish_location AS l
-     WHERE NOT is_ended AND coldfront._is_own_location(l)
-       AND NOT (coldfront._lake_is_shared() AND coldfront._owns_any_table())
-     ORDER BY named_at, url LIMIT 1;
+    SELECT min(url) FROM coldfront.publish_location AS l
+     WHERE coldfront._is_own_location(l) AND NOT (coldfront._lake_is_shared() AND coldfront._owns_any_table());
 $$;
 
+-- Each location has all marks, because a copy may share only one with its original. It is enough that one answers.
 CREATE OR REPLACE FUNCTION coldfront._access_location_marks(p_uuid uuid, p_text text) RETURNS text
-    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._ask_location(coldfront._marks_location(),
-                                   jsonb_build_object('action', 'marks', 'uuid', p_uuid, 'text', p_text)) #>> '{}';
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_urls  text[] := ARRAY(SELECT url FROM coldfront.publish_location AS l WHERE coldfront._is_own_location(l)
+                             ORDER BY url);
+    v_url   text;
+    v_texts text[];
+BEGIN
+    FOREACH v_url IN ARRAY v_urls LOOP
+        BEGIN
+            v_texts := v_texts || (coldfront._ask_location(
+                v_url, jsonb_build_object('action', 'marks', 'uuid', p_uuid, 'text', p_text)) #>> '{}');
+        EXCEPTION WHEN data_exception THEN
+            v_texts := v_texts || NULL::text; -- The next mark replaces a damaged file.
+        WHEN OTHERS THEN
+            IF v_texts IS NULL AND v_url = v_urls[cardinality(v_urls)] THEN
+                RAISE;
+            END IF;
+        END;
+    END LOOP;
+    RETURN (SELECT jsonb_object_agg(key, value ORDER BY value -> 'beat', value ? 'state')
+              FROM unnest(v_texts) AS t, jsonb_each(CASE WHEN t IS JSON OBJECT THEN t::jsonb END));
+END
+$$;
+
+-- What a server has named since it moved stays its own when it gets a new identity.
+CREATE OR REPLACE FUNCTION coldfront._carry_locations(p_former_server text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.publish_location SET (named_on, moved_to) = (coldfront._server_id(), coldfront._new_place())
+     WHERE named_on = p_former_server AND moved_to = coldfront._place();
+    UPDATE coldfront.offload_bucket SET named_on = coldfront._server_and_place()
+     WHERE named_on = p_former_server || ' ' || coldfront._place();
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._claim_location(p_url text) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._lock_location(p_url);
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_server text := coldfront._server_id();
+BEGIN
+    PERFORM coldfront._lock_location(p_url);
     UPDATE coldfront.publish_location
        SET (named_on, named_in, database_name, moved_to, is_claimed, is_displaced, requested)
-           = (coldfront._server_id(), coldfront._database_oid(), current_database(), coldfront._new_place(), true,
-              false, requested + 1)
+           = (v_server, coldfront._database_oid(), current_database(), coldfront._new_place(), true, false,
+              requested + 1)
      WHERE url = p_url;
+    -- A clone that replaces its original would otherwise yield to that one's last marks later, and lose its claim.
+    PERFORM coldfront._error_of('SELECT coldfront._lock_marks(), coldfront._compare_marks(coldfront._owner_id())',
+                                '10 seconds') WHERE coldfront._leaves_marks();
+    PERFORM coldfront._carry_locations(v_server);
+    UPDATE coldfront.publish_location SET named_on = coldfront._server_id() WHERE is_claimed AND named_on = v_server;
+END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._warn_of_live_publisher() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_seen timestamptz := (SELECT max(coldfront._last_mark(p)) FROM coldfront._predecessors() AS p);
+    v_seen timestamptz := (SELECT max(coldfront._last_mark(p))
+                             FROM (SELECT coldfront._predecessors()
+                                   UNION SELECT pointed_by FROM coldfront.publish_location) AS known (p)
+                            WHERE p <> coldfront._owner_id());
 BEGIN
     IF v_seen > clock_timestamp() - 2 * coldfront._mark_interval() THEN
         RAISE WARNING 'coldfront: the server that has published the tables was running at %, and may still be in use',
@@ -143,17 +179,13 @@ BEGIN
 END
 $$;
 
--- The part of make_independent(). What the server has named since it moved stays its own under its new identity.
-CREATE OR REPLACE FUNCTION coldfront._renounce_inheritance() RETURNS void
+-- The part of make_independent(). With a shared lake, it comes again if the server gets a new identity.
+CREATE OR REPLACE FUNCTION coldfront._renounce_inheritance(p_former_server text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_own text[] := ARRAY(SELECT url FROM coldfront.publish_location AS l
-                           WHERE coldfront._is_own_location(l) AND named_on = coldfront._server_id());
 BEGIN
     IF EXISTS (SELECT FROM coldfront.offload_bucket) OR EXISTS (SELECT FROM coldfront.publish_location) THEN
         PERFORM coldfront._renounce_predecessors();
-        UPDATE coldfront.publish_location SET named_on = coldfront._server_id(), pointed_by = NULL
-         WHERE url = ANY (v_own) AND named_on <> coldfront._server_id();
+        PERFORM coldfront._carry_locations(p_former_server);
         PERFORM coldfront._leave_location(url) FROM coldfront.publish_location AS l
           WHERE NOT coldfront._is_own_location(l) ORDER BY url;
     END IF;

@@ -12,8 +12,10 @@ CREATE OR REPLACE FUNCTION coldfront._survey_location(p_url text) RETURNS jsonb
                                                           FROM coldfront.publish_table AS t WHERE url = p_url)));
 $$;
 
--- Compares the objects that a survey has found in the directory of a table with its state.
-CREATE OR REPLACE FUNCTION coldfront._compare_objects(p coldfront.publish_table, p_objects jsonb) RETURNS void
+-- Compares the objects that a survey has found in the directory of a table with its state. With p_has_leftovers, those
+-- that it does not know come from a step that has just failed, and no reader has them.
+CREATE OR REPLACE FUNCTION coldfront._compare_objects(p coldfront.publish_table, p_objects jsonb,
+                                                      p_has_leftovers boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_nestloop = off AS $$
 DECLARE
     v_names   text[] := ARRAY(SELECT name FROM jsonb_to_recordset(p_objects) AS o (name text));
@@ -46,8 +48,9 @@ BEGIN
                 AND name = ANY (ARRAY(SELECT name FROM compared WHERE is_removed AND bytes IS NULL))),
          -- A step that has failed leaves such objects, and so does an earlier publisher, whose readers may still run.
          strays AS (
-             INSERT INTO coldfront.publish_object (table_id, name, kind, bytes, is_removed)
-             SELECT p.id, name, 'stray', bytes, true FROM compared WHERE kind IS NULL AND name ~ v_own),
+             INSERT INTO coldfront.publish_object (table_id, name, kind, bytes, is_removed, removed_at)
+             SELECT p.id, name, 'stray', bytes, true, CASE WHEN p_has_leftovers THEN '-infinity'::timestamptz END
+               FROM compared WHERE kind IS NULL AND name ~ v_own),
          changed AS (
              UPDATE coldfront.publish_object AS o
                 SET tag = CASE WHEN NOT c.differs THEN c.tag END, is_damaged = c.differs AND o.kind <> 'pointer',
@@ -66,9 +69,9 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._compare_location(p_url text, p_survey jsonb) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._compare_location(p_url text, p_survey jsonb, p_failed bigint[]) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._compare_objects(t, coalesce(found.objects, '[]'))
+    SELECT coldfront._compare_objects(t, coalesce(found.objects, '[]'), t.id = ANY (p_failed))
       FROM coldfront.publish_table AS t
       LEFT JOIN (SELECT split_part(o ->> 'name', '/', 1) || '/' || split_part(o ->> 'name', '/', 2), jsonb_agg(o)
                    FROM jsonb_array_elements(p_survey -> 'objects') AS o GROUP BY 1) AS found (directory, objects)
@@ -105,26 +108,36 @@ BEGIN
            SET (is_pointed, found_token, pointed_by) = (true, index ->> 'token', coldfront._owner_id())
          WHERE url = p.url;
     END IF;
+    -- After an outage or a crash, readers have used these objects until now.
+    UPDATE coldfront.publish_object SET removed_at = now()
+     WHERE table_id IN (SELECT id FROM coldfront.publish_table WHERE url = p.url)
+       AND removed_at > p.pointed_at AND removed_at < now() - interval '1 minute';
     -- A claim that has come during this attempt is for the next one.
-    UPDATE coldfront.publish_location SET is_claimed = false WHERE url = p.url AND is_claimed AND taken = requested;
+    UPDATE coldfront.publish_location SET (pointed_at, is_claimed) = (now(), is_claimed AND taken < requested)
+     WHERE url = p.url;
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._expired_objects(p_url text) RETURNS SETOF coldfront.publish_object
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT o.* FROM coldfront.publish_table AS t JOIN coldfront.publish_object AS o ON o.table_id = t.id
-     -- A time in the future comes from a clock that has been corrected since.
-     WHERE t.url = p_url
-       AND o.removed_at NOT BETWEEN now() - coldfront._published_retention() AND now() + interval '1 hour';
+    SELECT o.* FROM coldfront.publish_location AS l JOIN coldfront.publish_table AS t USING (url)
+      JOIN coldfront.publish_object AS o ON o.table_id = t.id
+     WHERE url = p_url AND (o.removed_at <= least(now() - coldfront._published_retention(), l.pointed_at)
+                            -- A time in the future comes from a clock that has been corrected since.
+                            OR o.removed_at > now() + interval '1 hour');
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._remove_expired_objects(p coldfront.publish_location) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_names text[] := ARRAY(SELECT name FROM coldfront._expired_objects(p.url));
+    -- Those of withdrawn tables that still lead to a snapshot.
+    v_hints text[] := ARRAY(SELECT name FROM coldfront._expired_objects(p.url)
+                             WHERE name LIKE '%/version-hint.text' AND bytes IS DISTINCT FROM 0);
 BEGIN
     -- A key that cannot delete would otherwise be refused for each object in each refresh.
-    IF v_names <> '{}' AND p.taken = p.answered AND now() - p.removal_at BETWEEN '0' AND '1 hour' THEN
+    IF v_names <> '{}' AND v_hints = '{}' AND p.taken = p.answered
+       AND now() - p.removal_at BETWEEN '0' AND '1 hour' THEN
         RETURN;
     ELSIF v_names <> '{}' THEN
         PERFORM coldfront._ask_location(p.url, jsonb_build_object('action', 'remove', 'names', v_names));
@@ -137,32 +150,48 @@ EXCEPTION WHEN io_error OR insufficient_privilege OR invalid_authorization_speci
     UPDATE coldfront.publish_location SET (removal_error, removal_at) = (SQLERRM, now()) WHERE url = p.url;
     -- The readers of a withdrawn table must not go on with its last snapshot.
     PERFORM coldfront._ask_location(p.url, jsonb_build_object('action', 'put', 'objects', hints))
-       FROM (SELECT jsonb_agg(jsonb_build_array(name, '0')) FROM unnest(v_names) AS name
-              WHERE name LIKE '%/version-hint.text') AS h (hints)
+       FROM (SELECT jsonb_agg(jsonb_build_array(name, '0')) FROM unnest(v_hints) AS name) AS h (hints)
       WHERE hints IS NOT NULL;
+    UPDATE coldfront.publish_object SET bytes = 0
+     WHERE table_id IN (SELECT id FROM coldfront.publish_table WHERE url = p.url) AND name = ANY (v_hints);
+END
+$$;
+
+-- Removes the last objects of a location. If the key cannot, it is enough that publication.json names no publisher.
+CREATE OR REPLACE FUNCTION coldfront._vacate_location(p_url text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_marks jsonb;
+BEGIN
+    PERFORM coldfront._lock_marks();
+    v_marks := coldfront._ask_location(p_url, '{"action": "survey", "directories": ["runs"]}') -> 'objects';
+    PERFORM coldfront._ask_location(p_url, jsonb_build_object(
+        'action', 'remove', 'names', ARRAY(SELECT name FROM jsonb_to_recordset(v_marks) AS o (name text)
+                                            WHERE name ~ '^runs/[0-9a-f-]{36}\.json$') || 'publication.json'::text));
+EXCEPTION WHEN io_error OR insufficient_privilege OR invalid_authorization_specification THEN
+    PERFORM coldfront._ask_location(p_url, '{"action": "put", "objects": [["publication.json", "{}"]]}');
 END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._sweep_location(p coldfront.publish_location) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_marks jsonb;
+    -- A table that keeps failing would otherwise leave more files in each attempt.
+    v_failed bigint[] := ARRAY(SELECT id FROM coldfront.publish_table
+                                WHERE url = p.url AND has_directory AND (p.has_failed OR failed_at >= p.began_at));
 BEGIN
     -- The tags of new objects are taken before anyone can replace those, and the leftovers of this attempt are found.
-    IF EXISTS (SELECT FROM coldfront.publish_table AS t LEFT JOIN coldfront.publish_object AS o ON o.table_id = t.id
-                WHERE t.url = p.url
-                  AND (t.is_ended OR o.tag IS NULL AND NOT o.is_removed AND NOT o.is_damaged)) THEN
-        PERFORM coldfront._compare_location(p.url, coldfront._survey_location(p.url));
+    IF v_failed <> '{}'
+       OR EXISTS (SELECT FROM coldfront.publish_table AS t LEFT JOIN coldfront.publish_object AS o ON o.table_id = t.id
+                   WHERE t.url = p.url
+                     AND (t.is_ended OR o.tag IS NULL AND NOT o.is_removed AND NOT o.is_damaged)) THEN
+        PERFORM coldfront._compare_location(p.url, coldfront._survey_location(p.url), v_failed);
     END IF;
     PERFORM coldfront._remove_expired_objects(p);
     DELETE FROM coldfront.publish_table AS t
      WHERE url = p.url AND is_ended AND NOT EXISTS (SELECT FROM coldfront.publish_object WHERE table_id = t.id);
     IF p.is_ended AND NOT EXISTS (SELECT FROM coldfront.publish_table WHERE url = p.url) THEN
-        v_marks := coldfront._ask_location(p.url, '{"action": "survey", "directories": ["runs"]}') -> 'objects';
-        PERFORM coldfront._ask_location(p.url, jsonb_build_object(
-            'action', 'remove',
-            'names', ARRAY(SELECT name FROM jsonb_to_recordset(v_marks) AS o (name text)
-                            WHERE name ~ '^runs/[0-9a-f-]{36}\.json$') || 'publication.json'::text));
+        PERFORM coldfront._vacate_location(p.url);
         DELETE FROM coldfront.publish_location WHERE url = p.url;
     END IF;
 END
@@ -175,6 +204,7 @@ CREATE OR REPLACE FUNCTION coldfront._undeletable_objects(p_bucket text) RETURNS
     SELECT l.url || '/' || o.name
       FROM coldfront.publish_location AS l, coldfront._expired_objects(l.url) AS o
      WHERE l.removal_error IS NOT NULL AND NOT l.is_displaced AND coldfront._is_own_location(l)
+       AND (SELECT coldfront._why_maybe_copy() IS NULL)
        -- This name is used again if the table returns.
        AND (o.name NOT LIKE '%/version-hint.text'
             OR (SELECT coldfront._why_withdrawn(t) FROM coldfront.publish_table AS t WHERE id = o.table_id) IS NOT NULL)

@@ -11,11 +11,11 @@ CREATE OR REPLACE FUNCTION coldfront._default_policy_tables(p coldfront.publish_
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT DISTINCT c.oid
       FROM coldfront.tiered_views AS v, coldfront._entry_policy(v.iceberg_table) AS o,
-           coldfront._view_of(v) AS relation, pg_class AS c
+           coldfront._view_of(v) AS own, pg_class AS c
      WHERE o.relation = 0 AND starts_with(p.url, o.bucket || '/') AND c.relkind IN ('r', 'p')
        AND c.oid = CASE WHEN EXISTS (SELECT FROM coldfront.publish_table AS t
                                       WHERE (t.url, t.schema_name, t.table_name) = (p.url, v.schema_name, v.table_name))
-                        THEN relation ELSE coalesce(pg_partition_root(relation), relation) END
+                        THEN own ELSE coalesce(pg_partition_root(own), own) END
        AND NOT coldfront._has_row_security(c.oid);
 $$;
 
@@ -97,8 +97,17 @@ BEGIN
     END IF;
     BEGIN
         PERFORM coldfront._lock_location(v_url);
-        PERFORM coldfront._add_location(p_caller, v_url, false, false)
-          WHERE NOT EXISTS (SELECT FROM coldfront.publish_location WHERE url = v_url);
+        IF NOT EXISTS (SELECT FROM coldfront.publish_location WHERE url = v_url) THEN
+            -- A copy that runs a call first would occupy the location of its original.
+            IF NOT EXISTS (SELECT FROM coldfront.offload_bucket
+                            WHERE url = v_bucket AND named_on = coldfront._server_and_place()) THEN
+                RAISE EXCEPTION 'coldfront: cannot publish at %, because this server has inherited that bucket', v_url
+                    USING ERRCODE = '55000',
+                          HINT = 'A copy needs another path. Only if this server replaces the other one, run '
+                                 'SELECT coldfront.take_over(), and repeat the call.';
+            END IF;
+            PERFORM coldfront._add_location(p_caller, v_url, false, false);
+        END IF;
     EXCEPTION WHEN object_not_in_prerequisite_state THEN
         GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
         RAISE WARNING '%', SQLERRM USING HINT = v_hint;
@@ -109,6 +118,10 @@ BEGIN
      WHERE url = v_url RETURNING * INTO v;
     IF p_table IS NOT NULL THEN
         v_id := coldfront._add_published_table(p_caller, v_url, p_table, coldfront._has_row_security(p_table));
+        IF coldfront._has_row_security(p_table) THEN
+            RAISE WARNING 'coldfront: readers of % get all rows of %, although it has row security', v_url, p_table
+                USING HINT = format('To end that, run CALL coldfront.unpublish(%L, %L).', v_url, ARRAY[p_table]);
+        END IF;
     END IF;
     PERFORM coldfront._add_offloaded_tables(v) WHERE p_table IS NULL;
     UPDATE coldfront.publish_table SET (every, is_offloaded) = (p_every, true)

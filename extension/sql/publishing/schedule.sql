@@ -78,35 +78,50 @@ CREATE OR REPLACE FUNCTION coldfront._abandon_refresh(p_url text, p_message text
     SELECT coldfront._end_attempt(p_url);
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._refuse_refresh(p_url text, p_reason text, p_waits boolean) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.publish_location SET is_displaced = NOT p_waits WHERE url = p_url;
+    SELECT coldfront._fail_refresh(p_url,
+                                   coldfront._refresh_failure('55000', p_reason, coldfront._take_over_advice(p_url))
+                                   || jsonb_build_object('waits', p_waits));
+$$;
+
+-- Returns whether a survey shows no other publisher. Otherwise this database stops for good.
+CREATE OR REPLACE FUNCTION coldfront._keeps_location(p coldfront.publish_location, p_survey jsonb) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._may_replace_index(p, coldfront._found_index(p_survey)) THEN
+        RETURN true;
+    END IF;
+    UPDATE coldfront.publish_location SET named_on = 'unknown' WHERE url = p.url;
+    PERFORM coldfront._refuse_refresh(p.url, 'another server has published there', false);
+    RETURN false;
+END
+$$;
+
 -- Returns whether this database may go on with a location. Otherwise it records why not.
 CREATE OR REPLACE FUNCTION coldfront._admit_refresh(p coldfront.publish_location) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_other  text := coldfront._why_not_publisher(p);
     v_wait   text := CASE WHEN v_other IS NULL THEN coldfront._why_publisher_waits(p) END;
+    v_name   text := '("([^"]|"")+"|[a-z_][a-z0-9_]*)';
     v_survey jsonb;
     v_found  jsonb;
 BEGIN
-    IF coalesce(v_other, v_wait) IS NULL THEN
-        PERFORM coldfront._add_offloaded_tables(p) WHERE p.default_every IS NOT NULL;
-        v_survey := coldfront._survey_location(p.url);
-        v_found := coldfront._found_index(v_survey);
-        IF NOT coldfront._may_replace_index(p, v_found) THEN
-            UPDATE coldfront.publish_location SET named_on = 'unknown' WHERE url = p.url;
-            v_other := 'another server has published there';
-        END IF;
-    END IF;
-    UPDATE coldfront.publish_location SET is_displaced = NOT is_displaced
-     WHERE url = p.url AND is_displaced = (v_other IS NULL);
     IF coalesce(v_other, v_wait) IS NOT NULL THEN
-        PERFORM coldfront._fail_refresh(
-            p.url, coldfront._refresh_failure('55000', coalesce(v_other, v_wait), coldfront._take_over_advice(p.url))
-                   || jsonb_build_object('waits', v_other IS NULL));
+        PERFORM coldfront._refuse_refresh(p.url, coalesce(v_other, v_wait), v_other IS NULL);
+        RETURN false;
+    END IF;
+    PERFORM coldfront._add_offloaded_tables(p) WHERE p.default_every IS NOT NULL;
+    v_survey := coldfront._survey_location(p.url);
+    v_found := coldfront._found_index(v_survey);
+    IF NOT coldfront._keeps_location(p, v_survey) THEN
         RETURN false;
     END IF;
     UPDATE coldfront.publish_location
-       SET (root, mount, found_token, is_pointed)
-           = (v_survey ->> 'root', coldfront._lister_id(), v_found ->> 'token', (v_found = index) IS TRUE),
+       SET (root, mount, found_token, is_pointed, is_displaced)
+           = (v_survey ->> 'root', coldfront._lister_id(), v_found ->> 'token', (v_found = index) IS TRUE, false),
            refresh = greatest(refresh, (regexp_match(v_found ->> 'refresh', '^\d{1,9}$'))[1]::bigint)
      WHERE url = p.url;
     -- Nobody would ever refresh the tables that only the former publisher has known.
@@ -114,22 +129,24 @@ BEGIN
        AND jsonb_typeof(v_found -> 'tables') = 'object' THEN
         INSERT INTO coldfront.publish_table (url, schema_name, table_name, every, is_ended)
         SELECT p.url, names[1], names[2], '1 minute', true
-          FROM jsonb_object_keys(v_found -> 'tables') AS name, parse_ident(name) AS names
-         WHERE cardinality(names) = 2 ON CONFLICT DO NOTHING;
+          FROM jsonb_object_keys(v_found -> 'tables') AS name,
+               parse_ident(CASE WHEN name COLLATE "C" ~ format('^%1$s\.%1$s$', v_name) THEN name END) AS names
+         WHERE names IS NOT NULL ON CONFLICT DO NOTHING;
         UPDATE coldfront.publish_table SET is_changed = true WHERE url = p.url;
         v_survey := coldfront._survey_location(p.url);
     END IF;
-    PERFORM coldfront._compare_location(p.url, v_survey), coldfront._renew_index(p.url, NULL);
+    PERFORM coldfront._compare_location(p.url, v_survey, '{}'), coldfront._renew_index(p.url, NULL);
     RETURN true;
 END
 $$;
 
--- Returns the next phase. Tables are withdrawn and objects removed even if the export has failed.
+-- Returns the next phase. Tables are withdrawn and objects removed even if the export has failed, or a full
+-- disk keeps readers from being pointed to it.
 CREATE OR REPLACE FUNCTION coldfront._run_refresh_phase(p_url text, p_phase text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v      coldfront.publish_location;
-    v_next text := CASE p_phase WHEN 'export' THEN 'point' END;
+    v_next text := CASE p_phase WHEN 'export' THEN 'point' WHEN 'point' THEN 'sweep' END;
     v_time timestamptz;
     v_hint text;
 BEGIN
@@ -148,11 +165,15 @@ BEGIN
             v_time := coldfront._export_step(p_url);
             PERFORM coldfront._follow_names(p_url);
             PERFORM coldfront._complete_refresh(p_url, v_time);
-        ELSIF p_phase = 'point' THEN
-            PERFORM coldfront._point_readers(v);
-            v_next := 'sweep';
-        ELSE
+        ELSIF p_phase = 'sweep' THEN
             PERFORM coldfront._sweep_location(v);
+        -- Another server may have taken over during the export.
+        ELSIF v.is_pointed
+              OR coldfront._keeps_location(v, coldfront._ask_location(p_url, '{"action": "survey", "directories": []}'))
+        THEN
+            PERFORM coldfront._point_readers(v);
+        ELSE
+            v_next := NULL;
         END IF;
     EXCEPTION WHEN OTHERS THEN
         GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;

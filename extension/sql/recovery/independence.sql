@@ -162,6 +162,7 @@ CREATE OR REPLACE FUNCTION coldfront.make_independent(p_schema text DEFAULT NULL
 DECLARE
     v_entry        coldfront.tiered_views;
     v_owner        text := coldfront._owner_id();
+    v_server       text := coldfront._server_id();
     v_marks        jsonb;
     v_is_elsewhere boolean;
     v_was_owner    boolean;
@@ -205,7 +206,7 @@ BEGIN
     PERFORM coldfront._end_succession() WHERE p_table IS NULL;
     PERFORM coldfront._return_unused_tables(), coldfront._disinherit()
       WHERE p_table IS NULL AND (coldfront._lake_is_shared() OR v_is_elsewhere) AND NOT coldfront._bakery_armed();
-    PERFORM coldfront._renounce_inheritance() WHERE p_table IS NULL;
+    PERFORM coldfront._renounce_inheritance(v_server) WHERE p_table IS NULL;
     -- Any earlier, the inherited locations would have looked like this server's own.
     PERFORM coldfront._confirm_empty_database() WHERE p_table IS NULL AND v_publishes AND NOT v_was_owner;
     -- If two servers both take themselves for the original, the caller has decided that this one is the copy. A
@@ -215,6 +216,7 @@ BEGIN
         v_marks := CASE WHEN coldfront._uses_marks() THEN coldfront._compare_marks(v_owner) ELSE '{}' END;
         IF v_marks IS NOT NULL AND (coldfront._rivals(v_marks) <> '{}' OR coldfront._has_moved()) THEN
             PERFORM coldfront._yield(v_owner, v_marks, coldfront._uses_marks()), coldfront._warn_of_copied_server();
+            PERFORM coldfront._renounce_inheritance(v_server);
         END IF;
     END IF;
     -- A read-only relation follows a REST catalog, and harms nobody there.

@@ -156,6 +156,8 @@ CREATE OR REPLACE FUNCTION coldfront._upkeep_tasks(p_relocates boolean) RETURNS 
                    ('_confirm_empty_database',
                     coldfront._doubt_of_origin() IS NOT NULL AND NOT coldfront._owns_any_table()
                     AND NOT EXISTS (SELECT FROM coldfront.publish_location)),
+                   -- The launcher forgets a database while that allows no connections.
+                   ('_wake_publisher', EXISTS (SELECT FROM coldfront._due_locations())),
                    ('_finish_retirements', EXISTS (SELECT FROM coldfront._retired_entries())),
                    ('_purge_expired_tables',
                     EXISTS (SELECT FROM coldfront._expired_tables()) AND coldfront._doubt_of_origin() IS NULL),

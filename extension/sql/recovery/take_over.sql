@@ -326,8 +326,9 @@ BEGIN
     PERFORM coldfront.take_over(schema_name, table_name)
        FROM coldfront.tiered_views LEFT JOIN coldfront.lake_token USING (iceberg_table)
       WHERE coldfront._neighbor_of(noted_by) IS NULL ORDER BY iceberg_table;
+    PERFORM coldfront._claim_locations();
     -- Until the doubt has ended, the tables are recorded in the name of a predecessor.
-    PERFORM coldfront._succeed_predecessors(), coldfront._claim_locations();
+    PERFORM coldfront._succeed_predecessors();
     UPDATE coldfront.lake_token SET noted_by = DEFAULT
      WHERE noted_by <> coldfront._owner_id() AND coldfront._is_this_database(noted_by);
     PERFORM coldfront._take_dropped_tables(p_from_neighbors => false);

@@ -3,6 +3,9 @@
 --
 -- Only the worker and the procedures change these tables, and only under coldfront._lock_location().
 
+-- The _server_and_place() that has named a bucket or taken it over. Only there does offload() begin a location in it.
+ALTER TABLE coldfront.offload_bucket ADD COLUMN IF NOT EXISTS named_on text;
+
 CREATE TABLE IF NOT EXISTS coldfront.publish_location (
     url           text COLLATE "C" PRIMARY KEY,
     -- The same as other engines spell it.
@@ -36,6 +39,8 @@ CREATE TABLE IF NOT EXISTS coldfront.publish_location (
     is_pointed    boolean NOT NULL DEFAULT false,
     -- The _owner_id() that has last written that file.
     pointed_by    text,
+    -- When readers were last known to have the committed state.
+    pointed_at    timestamptz NOT NULL DEFAULT '-infinity',
 
     -- Each call that waits for a refresh takes the next number. An attempt answers those that it found at its start.
     requested     bigint NOT NULL DEFAULT 0,

@@ -18,7 +18,7 @@ UNDECIDED = r"cannot remove \d+ objects .* because this server was"
 # The job of another server has just removed a list or a horizon that had become obsolete.
 OVERTAKEN_JOB = r"/servers/.*(not found|NoSuchKey|does not exist)"
 STAGING_BACKUP_DAYS = 3
-WARNINGS = "SELECT DISTINCT ON (remedy) problem, remedy FROM coldfront.check('1 min') WHERE part = 'buckets' AND severity = 'warning'"
+WARNINGS = "SELECT DISTINCT ON (remedy) problem, remedy FROM coldfront.check('1 min') WHERE part IN ('buckets', 'published') AND severity = 'warning'"
 HAS_MISTYPED = "SELECT FROM coldfront.offload_bucket, jsonb_to_recordset(requests) AS r (at_ms bigint, oldest_ms bigint) WHERE oldest_ms > at_ms"
 
 
@@ -39,6 +39,8 @@ def follow_remedies(scene: Scene, server: Postgres, role: str, may_dismiss: Call
         if remedy.startswith(("SELECT", "CALL")):
             statement = remedy
         elif choice := re.search(f"-- {role}: (.*)", remedy):
+            statement = choice[1]
+        elif choice := re.search(rf"{role}, run (CALL .*\))", remedy):
             statement = choice[1]
         elif (call := re.search(r"coldfront\.dismiss_server\(.*\)", remedy)) and may_dismiss(problem):
             statement = f"SELECT {call[0]}"

@@ -57,7 +57,7 @@ RETRIED_MESSAGES = "could not serialize access|deadlock detected"
 AFTER_DISRUPTION = {None, "08001", "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
 DISK_FULL = "53100"
 # Production must never leave a table to one of its copies.
-DISPLACED = "another server publishes there|is a copy of the one"
+DISPLACED = "another server|copy of its publisher"
 # A jump of the clock ends any time limit of a worker, and the server repeats this work only after ten minutes.
 POSTPONED = "could not check the keys .*(was terminated|time)"
 # The oldest backup stays until it is a year old.

@@ -21,7 +21,7 @@ class Traffic:
             for listener, method in list(self.listeners):
                 if request.method == method:
                     listener()
-        # Each publication begins with the mark of its writer. Production would soon replace the evidence.
+        # publication.json names its writer. Production would soon replace the evidence.
         elif request.path.startswith(self.published_paths) and any(f'"{it}"'.encode() in request.body for it in list(self.copies)):
             self.intrusions.append(request.path)
 
