@@ -9,10 +9,22 @@ use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
 use super::state::Heap;
-use crate::pg::{handles::Rel, heap_pages, wal_reader, xact};
+use crate::pg::{handles::Rel, heap_pages, wal_reader, xact, yielding};
 
 /// This much WAL is read without asking the map. Beyond it, a byte of WAL costs about as much as a byte of a page.
 const CHEAP_WAL_BYTES: u64 = 16 << 20;
+
+/// Reads the WAL in pieces, between which the step can give way. Returns `None` if some of it has gone.
+fn by_wal(tables: &[Rel<'_>], mut position: u64, end: u64) -> Option<Vec<RoaringTreemap>> {
+    let mut found = vec![RoaringTreemap::new(); tables.len()];
+    while position < end {
+        yielding::serve();
+        let changes = wal_reader::changed_blocks(tables, position, end.min(position + CHEAP_WAL_BYTES), usize::MAX)?;
+        changes.blocks.into_iter().for_each(|(at, block)| _ = found[at].insert(block.into()));
+        position = changes.read_to;
+    }
+    Some(found)
+}
 
 /// Returns the pages of each heap, in the same order. They can lie beyond its end.
 pub fn find(heaps: &[(Rel<'_>, &Heap)]) -> Vec<RoaringTreemap> {
@@ -33,15 +45,9 @@ pub fn find(heaps: &[(Rel<'_>, &Heap)]) -> Vec<RoaringTreemap> {
             wal_bytes <= extra.sum::<u64>() * u64::from(pg_sys::BLCKSZ)
         });
         let tables: Vec<_> = members.iter().map(|at| heaps[*at].0).collect();
-        match is_wal_cheaper.then(|| wal_reader::changed_blocks(&tables, position, end, usize::MAX)).flatten() {
-            Some(changes) => {
-                changes.blocks.into_iter().for_each(|(at, block)| _ = found[members[at]].insert(block.into()))
-            }
-            None => {
-                let mapped = mapped.unwrap_or_else(|| members.iter().map(by_map).collect());
-                members.iter().zip(mapped).for_each(|(at, pages)| found[*at] = pages);
-            }
-        }
+        let logged = is_wal_cheaper.then(|| by_wal(&tables, position, end)).flatten();
+        let chosen = logged.or(mapped).unwrap_or_else(|| members.iter().map(by_map).collect());
+        members.iter().zip(chosen).for_each(|(at, pages)| found[*at] = pages);
     }
     for (pages, (table, state)) in found.iter_mut().zip(heaps) {
         pages.insert_range(u64::from(table.blocks())..u64::from(state.blocks));

@@ -3,7 +3,10 @@
 //! A data file never changes, so a row is new only if its position is. The ordinary scan applies the delete files and the
 //! cutoff, and chooses the state of the lake that the snapshot sees.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Instant,
+};
 
 use coldfront_core::{frame::FileChoice, publishing::rows::Rows};
 use roaring::{RoaringBitmap, RoaringTreemap};
@@ -11,6 +14,7 @@ use roaring::{RoaringBitmap, RoaringTreemap};
 use super::{
     output::{Output, Projection},
     state::Leaf,
+    step::Clock,
 };
 use crate::{
     delta::search,
@@ -119,8 +123,9 @@ impl<'a> Cold<'a> {
         projection: &Projection,
         state: &mut Leaf,
         exported: &mut Rows,
-        output: &mut Output,
+        (output, clock): (&mut Output, &mut Clock),
     ) -> Result<u64> {
+        let start = Instant::now();
         let live = self.live_rows(state, exported)?;
         state.cutoff = self.cutoff();
         // The files are read in the order of their names, which does not depend on this transaction.
@@ -135,7 +140,8 @@ impl<'a> Cold<'a> {
             );
         }
         let mut remaining: u64 = wanted.values().map(|(_, rows)| rows.len()).sum();
-        while !wanted.is_empty() && !output.is_full() {
+        clock.excuse(start);
+        while !wanted.is_empty() && !output.is_full() && !clock.is_up() {
             let (mut rows, mut sources) = (RowSet::default(), HashMap::new());
             while rows.len() < QUERY_ROWS
                 && sources.len() < QUERY_FILES
@@ -147,7 +153,7 @@ impl<'a> Cold<'a> {
             let mut excluded = live.clone().split_off(|file, _| sources.contains_key(&file));
             excluded.remove_all(&rows);
             // SAFETY: the condition on the projection is the same.
-            remaining -= unsafe { self.export(projection, (&rows, &sources), excluded, output) }?;
+            remaining -= unsafe { self.export(projection, (&rows, &sources), excluded, (output, clock)) }?;
         }
         Ok(remaining)
     }
@@ -161,12 +167,12 @@ impl<'a> Cold<'a> {
         projection: &Projection,
         (rows, sources): (&RowSet, &HashMap<u64, String>),
         excluded: RowSet,
-        output: &mut Output,
+        (output, clock): (&mut Output, &Clock),
     ) -> Result<u64> {
         let nested = Nested { files: rows.files().map(name_of).collect(), excluded, ..Nested::default() };
         let (mut scan, mut count) = (self.open(self.lake, &|number| projection.needs(number), nested), 0);
         let (mut ids, mut has_ended) = (Vec::with_capacity(CHUNK_ROWS), false);
-        while !has_ended && !output.is_full() {
+        while !has_ended && !output.is_full() && (count == 0 || !clock.is_up()) {
             yielding::serve();
             ids.clear();
             for _ in 0..CHUNK_ROWS {

@@ -3,12 +3,15 @@
 //! Each candidate page with an exported row is compared in the same step, however long that takes. The next step could no
 //! longer tell its old tuples from new ones. Only the export of rows is postponed.
 
+use std::time::Instant;
+
 use coldfront_core::publishing::window::Window;
 use roaring::RoaringTreemap;
 
 use super::{
     output::{Output, Projection},
     state::Heap,
+    step::Clock,
 };
 use crate::{
     error::Result,
@@ -46,7 +49,7 @@ pub unsafe fn compare(
     (snapshot, position): (Snapshot<'_>, u64),
     state: &mut Heap,
     (mut pages, exported): (RoaringTreemap, &RoaringTreemap),
-    output: &mut Output,
+    (output, clock): (&mut Output, &mut Clock),
 ) -> Result<Compared> {
     let blocks = table.blocks();
     pages |= std::mem::take(&mut state.pending.0);
@@ -66,7 +69,7 @@ pub unsafe fn compare(
         known.advance_to(first);
         former.clear();
         former.extend(known.clone().take_while(|id| *id < first + OFFSETS));
-        is_full = is_full || output.is_full();
+        is_full = is_full || output.is_full() || clock.is_up();
         if block >= u64::from(blocks) {
             found.gone.extend(&former);
             continue;
@@ -76,6 +79,7 @@ pub unsafe fn compare(
             continue;
         }
         yielding::serve();
+        let compared_since = (!former.is_empty()).then(Instant::now);
         let is_settled = reader.read(block as u32);
         let (mut former, mut last_xmin) = (former.iter().copied().peekable(), None);
         new.clear();
@@ -90,6 +94,7 @@ pub unsafe fn compare(
             }
         }
         found.gone.extend(former);
+        compared_since.into_iter().for_each(|start| clock.excuse(start));
         read = (read.0 + 1, read.1 + reader.visible().len() as u64);
         if !is_settled || (is_full && !new.is_empty()) {
             state.pending.0.insert(block);

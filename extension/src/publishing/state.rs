@@ -1,6 +1,6 @@
 //! What the database stores about a published table between two steps. See `sql/schema/publishing.sql`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use coldfront_core::{
     index::seek,
@@ -18,13 +18,13 @@ use super::{
     definition::{Choices, Definition, Output},
     output::number_in,
 };
-use crate::deparse::table_rows;
 use crate::pg::{
     catalog,
     handles::{Rel, Stored as _},
     io,
     tree::Builder,
 };
+use crate::{catalog::real_tables::is_real_table, deparse::table_rows};
 
 /// An element of the result of `coldfront._tables_to_export()`.
 #[derive(Deserialize)]
@@ -53,6 +53,9 @@ pub struct State {
     pub leaves: Vec<Leaf>,
     /// The data files that the next refresh exports again.
     pub merges: Vec<String>,
+    /// The data files of the steps that had to stop. A merge would write the same small files again, for ever.
+    #[serde(default)]
+    pub filled: BTreeSet<String>,
 }
 
 /// A relation that stores rows of the table: the table itself, a partition or a child.
@@ -65,6 +68,8 @@ pub struct Leaf {
     /// A hash of the versions of those attributes.
     version: u64,
     pub heap: Heap,
+    /// It can have cold rows.
+    pub is_real: bool,
     /// The names of its cold files as sources begin with this.
     pub cold_prefix: String,
     /// The cutoff below which the exported cold rows are known to be.
@@ -130,6 +135,7 @@ impl Leaf {
             attributes: leaf.descriptor().count(),
             version: io::hash(&Vec::from_iter(writers)),
             heap: Heap::new(leaf),
+            is_real: is_real_table(leaf.oid()),
             cold_prefix: new_name(),
             cutoff: None,
         };
@@ -150,7 +156,9 @@ impl Leaf {
             });
             next.fields.insert(id, origin);
         }
-        let Some(former) = former.filter(|_| has_same_values) else { return next };
+        // No file may keep the values of a column that has been dropped or omitted.
+        let keeps_all_fields = |former: &Self| former.fields.keys().all(|id| next.fields.contains_key(id));
+        let Some(former) = former.filter(|former| has_same_values && keeps_all_fields(former)) else { return next };
         // An ALTER TABLE that rewrites a heap can give the cold rows other values without new files, and even the same types.
         if former.heap.file == next.heap.file || former.version == next.version {
             (next.cold_prefix, next.cutoff) = (former.cold_prefix, former.cutoff);
@@ -219,7 +227,6 @@ pub struct Outcome {
     pub choices: Choices,
     /// The data files and the delete files that have left the table.
     pub removed: Vec<String>,
-    pub is_complete: bool,
     /// An estimate of the rows that later steps have to export.
     pub remaining_rows: u64,
     /// `None` if it has not changed.

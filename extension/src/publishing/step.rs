@@ -16,14 +16,12 @@ use serde_json::json;
 use super::{
     candidates,
     location::Location,
-    output::Budget,
     state::{self, Job},
     table::{self, Context},
 };
 use crate::{
     catalog::{real_tables::is_real_table, table::Table},
     error::{Error, OrRaise, Result},
-    gucs,
     pg::{
         catalog,
         handles::{OpenRel, RegisteredSnapshot, Rel},
@@ -35,9 +33,29 @@ use crate::{
 
 /// A longer snapshot would hold back VACUUM, cutovers and DDL.
 const STEP_TIME: Duration = Duration::from_secs(4);
-/// A table that readers have gets this much even after that time, so that a first export does not delay its changes.
+/// Each table that readers have gets this much even after that time, so that a first export does not delay its changes. So
+/// does one of the others, because the former may use up every step.
 const LEAST_TIME: Duration = Duration::from_millis(500);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+/// These errors are no fault of the table. For example, REINDEX has locked the index of its TOAST table, or its cutoff has been
+/// lowered since the snapshot.
+const CONFLICTS: [&str; 3] = [LOCK_NOT_AVAILABLE, sqlstate::SERIALIZATION_FAILURE, "40P01"];
+
+/// Says when a step stops exporting the rows of a table.
+#[derive(Clone, Copy)]
+pub struct Clock(Instant);
+
+impl Clock {
+    pub fn is_up(self) -> bool {
+        Instant::now() >= self.0
+    }
+
+    /// Leaves out the time since `start`, in which rows were only compared. Each step has to do that, so a table whose
+    /// comparison takes longer than a step would never get its new rows.
+    pub fn excuse(&mut self, start: Instant) {
+        self.0 += start.elapsed();
+    }
+}
 
 /// Returns the time of the snapshot. A table that fails has its error recorded, and keeps its state.
 ///
@@ -58,26 +76,34 @@ pub fn run(url: &str) -> Result<pg_sys::TimestampTz> {
     if let Some(job) = jobs.iter().find(|job| trees.get(&job.relation) != Some(&tree_of(job.relation.into()))) {
         return Err(busy(job.relation.into()));
     }
-    let opened: HashMap<_, _> =
-        trees.values().flatten().map(|oid| (*oid, OpenRel::open(*oid, pg_sys::NoLock))).collect();
+    let opened: HashMap<_, _> = jobs
+        .iter()
+        .flat_map(|job| &trees[&job.relation])
+        .map(|oid| (*oid, OpenRel::open(*oid, pg_sys::NoLock)))
+        .collect();
     let context = Context { location: &location, snapshot: snapshot.get(), position };
     let pages = candidate_pages(&jobs, &opened, &context);
     let deadline = Instant::now() + STEP_TIME;
+    let is_unfinished = |job: &&Job| !job.is_visible && (job.is_building || job.state.is_none());
+    let favored = jobs.iter().find(is_unfinished).map(|job| job.id);
     for (job, pages) in jobs.iter().zip(pages) {
-        let deadline = if job.is_visible { deadline.max(Instant::now() + LEAST_TIME) } else { deadline };
-        let budget = Budget { deadline, rows: gucs::maintenance::pass_batch_rows() };
+        let has_least_time = job.is_visible || favored == Some(job.id);
+        let clock = Clock(if has_least_time { deadline.max(Instant::now() + LEAST_TIME) } else { deadline });
         let export = || {
             let (root, tree) = (opened[&job.relation.into()].get(), &trees[&job.relation]);
             let leaves = leaves(root, tree.iter().map(|oid| opened[oid].get())).or_raise();
-            let outcome = table::export(&context, job, (root, &leaves), pages, budget).or_raise();
+            let outcome = table::export(&context, job, (root, &leaves), pages, clock).or_raise();
             Spi::run_with_args("SELECT coldfront._end_export($1, $2)", &[job.id.into(), JsonB(json!(outcome)).into()])
         };
         // SAFETY: only the tables of the state keep anything of this work.
-        let recorded =
-            unsafe { in_temporary_context(|| subxact::attempt_with_report(export)) }.unwrap_or_else(|failure| {
+        let recorded = match unsafe { in_temporary_context(|| subxact::attempt_with_report(export)) } {
+            Ok(recorded) => recorded,
+            Err(failure) if CONFLICTS.contains(&&*failure.sqlstate) => return Err(busy(job.relation.into())),
+            Err(failure) => {
                 let arguments = [job.id.into(), failure.sqlstate.into(), failure.message.into(), failure.hint.into()];
                 Spi::run_with_args("SELECT coldfront._fail_export($1, $2, $3, $4)", &arguments)
-            });
+            }
+        };
         recorded.expect("the query is valid");
     }
     Ok(time)
@@ -85,7 +111,8 @@ pub fn run(url: &str) -> Result<pg_sys::TimestampTz> {
 
 /// Returns a table and its descendants, except for the temporary ones.
 fn tree_of(root: Oid) -> Vec<Oid> {
-    let mut all = catalog::with_descendants(root, pg_sys::NoLock);
+    // The table may have been dropped before it was locked.
+    let mut all = syscache::class(root).map(|_| catalog::with_descendants(root, pg_sys::NoLock)).unwrap_or_default();
     all.retain(|oid| {
         syscache::class(*oid).is_some_and(|class| class.relpersistence as u8 != pg_sys::RELPERSISTENCE_TEMP)
     });

@@ -1,6 +1,9 @@
 //! Brings the files of one published table closer to a snapshot.
 
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use coldfront_core::publishing::{
     self, Action, Written,
@@ -18,10 +21,11 @@ use super::{
     location::Location,
     output::{Budget, Exported, Output, Projection},
     state::{self, Job, Leaf, Outcome, State},
+    step::Clock,
 };
 use crate::{
-    catalog::real_tables::is_real_table,
     error::Result,
+    gucs,
     pg::{
         gate::Unprivileged,
         handles::{Rel, Snapshot, Stored as _},
@@ -53,10 +57,13 @@ pub fn export(
     job: &Job,
     (root, relations): (Rel<'_>, &[Rel<'_>]),
     pages: HashMap<Oid, RoaringTreemap>,
-    budget: Budget,
+    mut clock: Clock,
 ) -> Result<Outcome> {
+    let start = Instant::now();
     let former = job.state.clone().unwrap_or_default();
     let plan = former.definition.next(root, &job.choices, job.last_field_id)?;
+    // The cold rows of a table that has been untiered can vanish without a change to its heap.
+    let had_cold_rows = former.leaves.iter().any(|leaf| leaf.is_real);
     let mut known: HashMap<_, _> = former.leaves.into_iter().map(|leaf| (leaf.relation, leaf)).collect();
     let moment = (context.position, xact::widened(context.snapshot.xmax()).cast_unsigned());
     let next = |leaf: &Rel<'_>| Leaf::next(known.remove(&leaf.oid().to_u32()), *leaf, &plan.outputs, moment);
@@ -65,13 +72,14 @@ pub fn export(
     let doomed = [&job.damaged[..], if job.is_building { &[] } else { &former.merges[..] }].concat();
     // The bitmaps of a large table take a while to load.
     let is_unchanged = |(leaf, table): (&Leaf, &Rel<'_>)| {
-        !is_real_table(table.oid())
+        !leaf.is_real
             && !leaf.heap.is_new()
             && leaf.heap.pending.0.is_empty()
             && pages.get(&table.oid()).is_some_and(RoaringTreemap::is_empty)
     };
     let is_idle = !job.is_building
         && !job.must_purge
+        && !had_cold_rows
         && doomed.is_empty()
         && known.is_empty()
         && leaves.iter().zip(relations).all(is_unchanged);
@@ -80,10 +88,12 @@ pub fn export(
     let files = if is_idle { Vec::new() } else { state::load_files(job.id) };
     let mut export = Export { context, job, target, files, leaves, removed: Vec::new() };
     export.drop_files(|file| doomed.contains(&file.name));
-    let mut definition = plan.definition.clone();
-    let (exported, gone, mut remaining_rows) = export.compare(&plan, relations, pages, budget)?;
+    let (mut definition, mut filled) = (plan.definition.clone(), former.filled);
+    clock.excuse(start);
+    let (exported, gone, mut remaining_rows) = export.compare(&plan, relations, pages, clock)?;
     match exported {
         Exported::Files(written) => {
+            filled.extend(written.iter().filter(|_| remaining_rows > 0).map(|(file, _)| file.name.clone()));
             export.delete(&gone)?;
             if job.must_purge {
                 remaining_rows += export.drop_files(|file| !file.deletes.is_empty());
@@ -101,18 +111,23 @@ pub fn export(
             remaining_rows += 1 + export.drop_files(|_| true);
         }
     }
+    let adjusted_rows = (!is_idle).then(|| export.files.iter().map(DataFile::adjusted_count).sum());
+    if !is_idle {
+        filled = export.files.iter().filter_map(|file| filled.take(&file.name)).collect();
+    }
+    // A file that has filled its step is merged only for its own deleted rows.
+    export.files.retain(|file| !filled.contains(&file.name) || !files::merges(std::slice::from_ref(file)).is_empty());
     Ok(Outcome {
         relations: relations.iter().chain([&root]).map(|table| table.oid().to_u32()).collect(),
         fields: plan.fields(),
         last_field_id: plan.last_field_id,
         choices: plan.choices,
         removed: export.removed,
-        is_complete: remaining_rows == 0,
         remaining_rows,
-        adjusted_rows: (!is_idle).then(|| export.files.iter().map(DataFile::adjusted_count).sum()),
+        adjusted_rows,
         has_purged: job.must_purge,
         has_lost_column: plan.has_lost_column,
-        state: State { definition, leaves: export.leaves, merges: files::merges(&export.files) },
+        state: State { definition, leaves: export.leaves, merges: files::merges(&export.files), filled },
     })
 }
 
@@ -136,8 +151,11 @@ impl Export<'_> {
         plan: &Plan,
         relations: &[Rel<'_>],
         mut pages: HashMap<Oid, RoaringTreemap>,
-        budget: Budget,
+        mut clock: Clock,
     ) -> Result<(Exported, Rows, u64)> {
+        let start = Instant::now();
+        // The clock limits the time.
+        let budget = Budget { deadline: start + Duration::from_hours(1), rows: gucs::maintenance::pass_batch_rows() };
         let Context { location, snapshot, position } = *self.context;
         let has_expressions = plan.outputs.iter().any(|output| output.cast.is_some())
             || relations.iter().any(|table| table.descriptor().columns().any(|column| !column.is_stored()));
@@ -145,19 +163,20 @@ impl Export<'_> {
         // Each comparison takes the rows that are still there out of this, so those of a vanished source stay.
         let (mut exported, mut remaining_rows) = (Rows::default(), 0);
         self.files.iter().for_each(|file| exported.add_all(file.live()));
+        clock.excuse(start);
         for (leaf, &table) in self.leaves.iter_mut().zip(relations) {
-            let lake = if is_real_table(table.oid()) { Lake::of(table)? } else { None };
+            let lake = if leaf.is_real { Lake::of(table)? } else { None };
             // SAFETY: the step has admitted only relations with heap's format, and the projection is that of this one.
             Unprivileged::enter_for(table, |token| unsafe {
                 let projection = Projection::new(table, &plan.outputs, token);
                 // The cold rows come first, because they are less likely to change during a long build.
                 if let Some(lake) = &lake {
                     let cold = Cold { table, lake, snapshot };
-                    remaining_rows += cold.compare(&projection, leaf, &mut exported, &mut output)?;
+                    remaining_rows += cold.compare(&projection, leaf, &mut exported, (&mut output, &mut clock))?;
                 }
                 let known = (pages.remove(&table.oid()).unwrap_or_default(), &exported.take(&leaf.heap.source));
-                let found =
-                    heap::compare((table, &projection), (snapshot, position), &mut leaf.heap, known, &mut output)?;
+                let target = (&mut output, &mut clock);
+                let found = heap::compare((table, &projection), (snapshot, position), &mut leaf.heap, known, target)?;
                 exported.add(&leaf.heap.source, found.gone);
                 remaining_rows += found.remaining_rows;
                 Result::Ok(())
