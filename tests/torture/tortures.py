@@ -76,6 +76,10 @@ SUITES = {
         "Cuts the power of a primary, its standby and an object store, each on a loop device, as root. ONLY is servers or store.",
         program("tests/torture/power/torture_power.py", "--cuts {CUTS=200} [--only {ONLY}]"),
     ),
+    "publish": Suite(
+        "Refreshes published tables during writes, upkeep, kills and failovers, and checks each refresh with DuckDB and PyIceberg.",
+        program("tests/torture/publish/torture_publish.py", "--refreshes {REFRESHES=10000} [--seconds {SECONDS}] [--bucket{BUCKET?}]"),
+    ),
     "recovery": Suite(
         "Recovers to random points in time, and compares the tables with heap twins. CATALOG is default, embedded or rest.",
         program("tests/torture/recovery/torture_recovery.py", "--points {POINTS=20} [--catalog {CATALOG}]"),
