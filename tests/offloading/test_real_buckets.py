@@ -1,19 +1,25 @@
-"""Tests offloading to Azure and Google Cloud Storage, and buckets with Object Lock, archive classes, disabled keys or a distance."""
+"""Tests offloading and publishing to Azure and Google Cloud Storage, and buckets with Object Lock, archive classes, disabled keys or a distance."""
 
 from __future__ import annotations
 
 import os
+import re
 import time
 
 import pytest
 import recovery
 import stepped_clock
-from azurite import running_azurite
+from azurite import ACCOUNT, running_azurite
 from bare import Bare
 from buckets import create_events, create_files, empty_caches, large_files, offload, rounds, stub_files
 from cloud import KEY, REGION, SECRET, store_error
 from conftest import SCRATCH
 from probe import describe, fails
+from published import location_of, publish
+from pyiceberg.catalog.noop import NoopCatalog
+from pyiceberg.io.pyarrow import PyArrowFileIO
+from pyiceberg.serializers import FromInputFile
+from pyiceberg.table import StaticTable
 from stack import wait_until
 from stored import change, differences
 from warehouse import findings, maintain, started
@@ -49,6 +55,49 @@ def test_azure(bucket_store, tmp_path):
         with site.connect() as db:
             db.execute("SELECT coldfront.set_storage_secret_azure(%s)", [azure.connection_string()])
         offload_and_restore(site, f"az://{azure.container}/cold")
+
+
+class AzuriteIO(PyArrowFileIO):
+    """PyIceberg's own reader cannot be told the port of the emulator together with the account in a URL."""
+
+    def __init__(self, azure):
+        super().__init__()
+        self.fs_by_scheme = lambda *_: azure.files
+
+    @staticmethod
+    def parse_location(location, properties=None):
+        # Iceberg for Java accepts no shorter form.
+        container, key = re.fullmatch(rf"abfss://(\w+)@{ACCOUNT}\.dfs\.[\w.]+/(.+)", location).groups()
+        return "abfss", container, f"{container}/{key}"
+
+
+def test_tables_are_published_on_azure(bucket_store, tmp_path):
+    with running_azurite(tmp_path) as azure, Bare(SCRATCH / f"publish-azure-{os.getpid()}") as site, site.connect() as db:
+        db.execute("SELECT coldfront.set_storage_secret_azure(%s)", [azure.connection_string()])
+        create_events(db, "events", rows=1000)
+        io, location = AzuriteIO(azure), f"az://{azure.container}/shared"
+
+        def assert_whole():
+            directory = f"{location_of(db, 'events')}/metadata"
+            url = f"{directory}/v{int(io.new_input(f'{directory}/version-hint.text').open().read())}.metadata.json"
+            table = StaticTable(("events",), FromInputFile.table_metadata(io.new_input(url)), url, io, NoopCatalog("none"))
+            rows = table.scan(selected_fields=("id", "v")).to_arrow().to_pylist()
+            assert sorted((row["id"], row["v"]) for row in rows) == db.execute("SELECT id, v FROM events ORDER BY id").fetchall()
+
+        publish(db, location, "events", "every => '1 hour'")
+        assert_whole()
+        for statement in "UPDATE events SET v = 'changed' WHERE id % 100 = 0", "ALTER TABLE events DROP n":
+            db.execute(statement)
+            publish(db, location)
+            assert_whole()
+        for name in azure.names():
+            azure.files.delete_file(name)
+        publish(db, location)
+        assert_whole()
+        long_form = location_of(db, "events").removesuffix("/public/events")
+        assert "overlaps" in describe(fails(db, "CALL coldfront.publish(%s, '{events}')", "22023", params=[long_form]))
+        db.execute("CALL coldfront.unpublish(%s)", [location])
+        assert azure.names() == []
 
 
 @pytest.mark.slow

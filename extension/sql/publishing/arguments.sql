@@ -15,11 +15,14 @@ BEGIN
     END IF;
     v_path := rtrim(regexp_replace(v_path, '/+', '/', 'g'), '/');
     IF (v_path LIKE '/%' AND v_path !~ '[?#*[:cntrl:]]|/\.\.?(/|$)') IS NOT TRUE THEN
-        RAISE EXCEPTION 'coldfront: location must be a URL such as s3://bucket/path, gs://bucket/path or '
-                        'az://container/path, or the absolute path of a directory'
-            USING ERRCODE = '22023';
+        RAISE invalid_parameter_value;
     END IF;
     RETURN v_path;
+-- The text may have a password, so the message does not repeat it.
+EXCEPTION WHEN invalid_parameter_value THEN
+    RAISE EXCEPTION 'coldfront: location must be a URL such as s3://bucket/path, gs://bucket/path or '
+                    'az://container/path, or the absolute path of a directory'
+        USING ERRCODE = '22023', HINT = 'The endpoint and the credentials go to coldfront.set_storage_secret().';
 END
 $$;
 
@@ -54,6 +57,9 @@ BEGIN
                                                WHERE purpose = 'storage' AND NOT payload ? 'Vended') THEN
         RAISE EXCEPTION 'coldfront: this database has no credentials for %', p_url
             USING ERRCODE = '42704', HINT = 'Set them with coldfront.set_storage_secret().';
+    ELSIF getdatabaseencoding() <> 'UTF8' THEN
+        RAISE EXCEPTION 'coldfront: Iceberg tables require database encoding UTF8, not %', getdatabaseencoding()
+            USING ERRCODE = '0A000';
     ELSIF (SELECT datistemplate FROM pg_database WHERE datname = current_database()) THEN
         RAISE EXCEPTION 'coldfront: cannot publish the tables of a template database' USING ERRCODE = '55000';
     END IF;
@@ -152,13 +158,34 @@ WHEN too_many_rows THEN
 END
 $$;
 
+-- Returns the state of a table with a column in its Definition (extension/src/publishing/definition.rs), so that a
+-- choice follows a rename even before the next export. With p_forgets_scale, that export looks for the scale again.
+CREATE OR REPLACE FUNCTION coldfront._note_column(p_state jsonb, p pg_attribute, p_forgets_scale boolean) RETURNS jsonb
+    LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_state jsonb := coalesce(p_state, '{"definition": {"columns": []}, "leaves": [], "merges": []}');
+    v_table jsonb := coalesce(v_state #> '{definition,relation}', to_jsonb(p.attrelid::bigint));
+    v_key   jsonb := CASE WHEN v_table::bigint = p.attrelid::bigint THEN jsonb_build_object('number', p.attnum)
+                          ELSE jsonb_build_object('name', p.attname) END;
+    v_all   jsonb := v_state #> '{definition,columns}';
+BEGIN
+    IF NOT v_all @> jsonb_build_array(v_key) THEN
+        v_all := v_all || (v_key || jsonb_build_object('name', p.attname));
+    END IF;
+    RETURN v_state || jsonb_build_object('definition', jsonb_build_object('relation', v_table, 'columns', ARRAY(
+        SELECT CASE WHEN p_forgets_scale AND c @> v_key THEN c - 'scale' ELSE c END
+          FROM jsonb_array_elements(v_all) AS c)));
+END
+$$;
+
 -- Records the argument "types", and returns the IDs of the tables that it names.
 CREATE OR REPLACE FUNCTION coldfront._choose_types(p_caller oid, p_url text, p_types jsonb) RETURNS SETOF bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v       record;
-    v_table coldfront.publish_table;
-    v_hint  text := 'Pass for example types => ''{"orders.total": "numeric(20,2)", "orders.card": "omit"}''.';
+    v        record;
+    v_table  coldfront.publish_table;
+    v_column pg_attribute;
+    v_hint   text := 'Pass for example types => ''{"orders.total": "numeric(20,2)", "orders.card": "omit"}''.';
 BEGIN
     IF jsonb_typeof(p_types) <> 'object' THEN
         RAISE EXCEPTION 'coldfront: types must be a JSON object' USING ERRCODE = '22023', HINT = v_hint;
@@ -173,30 +200,57 @@ BEGIN
         v_table := coldfront._named_table(p_url, v.of_table);
         PERFORM coldfront._check_publishable(p_caller, coldfront._published_relation(v_table),
                                              v_table.ignores_policies);
-        IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = coldfront._published_relation(v_table)
-                                                  AND attname = v.name AND attnum > 0 AND NOT attisdropped) THEN
+        SELECT * INTO v_column FROM pg_attribute
+         WHERE attrelid = coldfront._published_relation(v_table) AND attname = v.name AND attnum > 0
+           AND NOT attisdropped;
+        IF NOT FOUND THEN
             RAISE EXCEPTION 'coldfront: % has no column "%"', coldfront._published_name(v_table), v.name
                 USING ERRCODE = '42703';
         END IF;
         UPDATE coldfront.publish_table
            SET choices = CASE v.word WHEN 'default' THEN choices - v.name
                               ELSE choices
-                                   || jsonb_build_object(v.name, CASE WHEN v.word <> 'omit' THEN v.value END) END
+                                   || jsonb_build_object(v.name, CASE WHEN v.word <> 'omit' THEN v.value END) END,
+               state = coldfront._note_column(state, v_column, v.word = 'default')
          WHERE id = v_table.id;
         RETURN NEXT v_table.id;
     END LOOP;
 END
 $$;
 
--- Returns the condition under which a value of a column would fail a refresh, and what such a value is.
-CREATE OR REPLACE FUNCTION coldfront._unfit_value(p pg_attribute, OUT condition text, OUT what text)
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN is_number THEN format('%1$I::pg_catalog.text OPERATOR(pg_catalog.~) ''[NI]|[1-9][0-9]{38}|'
-                                           '\.[0-9]{38,}[1-9]''', p.attname)
-                ELSE format('pg_catalog.array_length(%I, 2) IS NOT NULL', p.attname) END,
-           CASE WHEN is_number THEN 'NaN, infinities or more than 38 digits' ELSE 'arrays with several dimensions' END
-      FROM pg_type AS t, LATERAL (SELECT 'numeric'::regtype IN (t.oid, t.typbasetype)) AS n (is_number)
-     WHERE t.oid = p.atttypid AND (is_number OR t.typcategory = 'A');
+-- Reads a column, and says what in it would fail a refresh, or returns NULL. p_plan is from _published_columns(). The
+-- attributes of composite values are not examined.
+CREATE OR REPLACE FUNCTION coldfront._unfit_values(p pg_attribute, p_plan jsonb) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cast    text := format_type((p_plan #>> '{cast,0}')::oid, (p_plan #>> '{cast,1}')::integer);
+    v_values  text := format('(SELECT %I%s FROM %s) AS c (v)', p.attname, '::' || v_cast, p.attrelid::regclass);
+    v_type    jsonb := p_plan -> 'type';
+    v_unfit   text := 'HAVING bool_or(v IN (''NaN'', ''Infinity'', ''-Infinity'')) '
+                      'OR max(length(ltrim(trunc(abs(v))::text, ''0''))) + max(min_scale(v)) > 38';
+BEGIN
+    -- The owner of a type could define a cast, which would then run as the owner of the table.
+    IF v_cast IS NOT NULL AND p.atttypid >= 16384 THEN
+        RETURN NULL;
+    END IF;
+    PERFORM coldfront._exists_as_owner(p.attrelid, v_values || ' HAVING count(v) > 0') WHERE v_cast IS NOT NULL;
+    -- A vector is a list too, but no array.
+    IF v_type ->> 'type' = 'list'
+       AND (v_cast IS NOT NULL OR (SELECT typcategory = 'A' FROM pg_type WHERE oid = p.atttypid)) THEN
+        IF coldfront._exists_as_owner(p.attrelid, v_values || ' WHERE array_ndims(v) > 1') THEN
+            RETURN 'arrays with several dimensions';
+        END IF;
+        SELECT format('(SELECT unnest(v) FROM %s) AS e (v)', v_values), v_type -> 'element' INTO v_values, v_type;
+    END IF;
+    IF v_type #>> '{}' LIKE 'decimal%'
+       AND coldfront._exists_as_owner(p.attrelid, format('(SELECT v::numeric FROM %s) AS n (v) %s', v_values, v_unfit))
+    THEN
+        RETURN 'NaN, infinities or numbers that need more than 38 digits';
+    END IF;
+    RETURN NULL;
+EXCEPTION WHEN data_exception THEN
+    RETURN format('values that cannot be cast to %s', coalesce(v_cast, 'its type'));
+END
 $$;
 
 -- Says what the first export of a table would read, and names each column that needs a decision.
@@ -207,7 +261,8 @@ DECLARE
     v_others jsonb := (SELECT jsonb_object_agg(attname, NULL::text) FROM pg_attribute
                         WHERE attrelid = v_table AND attnum > 0 AND NOT attisdropped);
     v_column pg_attribute;
-    v_found  record;
+    v_plan   jsonb;
+    v_found  text;
     v_hint   text;
 BEGIN
     RAISE NOTICE 'coldfront: % would be published at %/%, from % of rows', v_table, p.url,
@@ -221,21 +276,20 @@ BEGIN
         v_hint := format('Choose its type, or omit it, as in types => %L.',
                          jsonb_build_object(format('%s.%I', coldfront._published_name(p), v_column.attname), 'text'));
         BEGIN
-            IF coldfront._published_columns(v_table, p.choices || (v_others - v_column.attname::text))
-               @> '[{"is_unlimited": true}]' THEN
-                RAISE NOTICE 'coldfront: column "%" of % becomes a decimal with the largest scale in the data, and a '
-                             'later value with a larger one exports the table again', v_column.attname, v_table
-                    USING HINT = replace(v_hint, '"text"', '"numeric(38,6)"');
-            END IF;
+            v_plan := coldfront._published_columns(v_table, p.choices || (v_others - v_column.attname::text)) -> 0;
         EXCEPTION WHEN feature_not_supported OR cannot_coerce THEN
             GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
             RAISE WARNING '%', SQLERRM USING HINT = v_hint;
+            CONTINUE;
         END;
-        v_found := coldfront._unfit_value(v_column);
-        IF v_found.condition IS NOT NULL AND NOT p.choices ? v_column.attname
-           AND coldfront._exists_as_owner(v_table, format('%s WHERE %s', v_table, v_found.condition)) THEN
+        v_found := coldfront._unfit_values(v_column, v_plan);
+        IF v_found IS NOT NULL THEN
             RAISE WARNING 'coldfront: cannot publish column "%" of %, because it has %', v_column.attname, v_table,
-                v_found.what USING HINT = v_hint;
+                v_found USING HINT = v_hint;
+        ELSIF v_plan -> 'is_unlimited' = 'true' THEN
+            RAISE NOTICE 'coldfront: column "%" of % becomes a decimal with the largest scale in the data, and a '
+                         'later value with a larger one exports the table again', v_column.attname, v_table
+                USING HINT = replace(v_hint, '"text"', '"numeric(38,6)"');
         END IF;
     END LOOP;
 END

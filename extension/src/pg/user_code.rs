@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The OIDs of the languages `internal` and `c`, in which only a superuser can define a function.
-const COMPILED: [u32; 2] = [12, 13];
+pub const COMPILED: [u32; 2] = [12, 13];
 
 thread_local! {
     static IS_REFUSED: Cell<bool> = const { Cell::new(false) };

@@ -3,7 +3,7 @@
 //! A column keeps its Iceberg field for as long as the same stored value means the same published one. Any other change gives it
 //! a new field, which no file has, so that [`super::state::Leaf`] has the rows exported again.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use coldfront_core::{column_names, sqlstate};
 use pgrx::pg_sys::{self, Oid};
@@ -19,7 +19,9 @@ use crate::{
 /// The argument `types` for one table: the name of a type for a column, or `None` to omit it.
 pub type Choices = BTreeMap<String, Option<String>>;
 
-#[derive(Clone, Serialize, Deserialize)]
+/// `coldfront._note_column()` makes these too.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Column {
     number: i16,
     pub name: String,
@@ -28,6 +30,8 @@ pub struct Column {
     /// The scale of the numerics that their type does not limit.
     pub scale: u8,
     signature: String,
+    /// See [`Meaning::attributes`].
+    attributes: BTreeSet<(u32, i16)>,
     labels: BTreeMap<u32, String>,
 }
 
@@ -52,7 +56,7 @@ pub struct Plan {
     /// The choices under the present names of their columns.
     pub choices: Choices,
     pub last_field_id: i32,
-    /// The files have a column that is no longer published.
+    /// The files have a column, or an attribute of one, that is no longer published.
     pub has_lost_column: bool,
 }
 
@@ -65,14 +69,21 @@ impl Definition {
         }
     }
 
-    /// A choice follows its column, so that a rename never publishes an omitted one.
+    /// A choice follows its column. An omission also stays with the name, because a migration often gives that to a new column
+    /// with the same contents. No rename therefore publishes what was omitted.
     fn renamed(&self, table: Rel<'_>, choices: &Choices) -> Choices {
         let names = table.descriptor().columns();
         let pairs = names.filter_map(|it| Some((&self.predecessor(table, it)?.name, catalog::name(&it.attname))));
         let moves: Vec<_> = pairs.filter(|(former, name)| *former != name).collect();
         let mut all = choices.clone();
-        let moved: Vec<_> = moves.into_iter().filter_map(|(former, name)| Some((name, all.remove(former)?))).collect();
-        moved.into_iter().for_each(|(name, choice)| _ = all.entry(name).or_insert(choice));
+        all.retain(|name, choice| choice.is_none() || moves.iter().all(|(former, _)| *former != name));
+        for (former, name) in moves {
+            match choices.get(former) {
+                Some(None) => _ = all.insert(name, None),
+                Some(cast) => _ = all.entry(name).or_insert(cast.clone()),
+                None => {}
+            }
+        }
         all
     }
 
@@ -82,21 +93,26 @@ impl Definition {
         let (mut columns, mut outputs, mut continued) = (Vec::new(), Vec::new(), 0);
         for attribute in table.descriptor().columns() {
             let (name, former) = (catalog::name(&attribute.attname), self.predecessor(table, attribute));
-            let (number, scale) = (attribute.attnum, former.map_or(0, |former| former.scale));
-            let (signature, labels) = Default::default();
-            let mut column = Column { number, name: name.clone(), field: None, scale, signature, labels };
+            let mut column = Column { number: attribute.attnum, name: name.clone(), ..Column::default() };
             if choices.get(&name) != Some(&None) {
                 let (cast, meaning) = examine(table, attribute, choices.get(&name).cloned().flatten())?;
                 let (ty, typmod) = cast.unwrap_or((attribute.atttypid, attribute.atttypmod));
+                let scale = former.map_or(0, |former| former.scale);
                 let shape = Shape::of(ty, typmod, scale);
+                column.scale = if shape.has_unlimited_number() { scale } else { 0 };
                 let source = cast.map(|cast| (types::base(attribute.atttypid), attribute.atttypmod, cast));
-                (column.signature, column.labels) =
-                    (format!("{shape:?} {source:?} {:?}", meaning.parts), meaning.labels);
+                column.signature = format!("{shape:?} {source:?} {:?}", meaning.parts);
+                (column.attributes, column.labels) = (meaning.attributes, meaning.labels);
                 let kept = former.filter(|former| former.means_the_same(&column)).and_then(|it| it.field.clone());
                 let mut field = kept.unwrap_or_else(|| shape.field(&name, &mut last_field_id));
-                let needs_alias = column_names::is_reserved(&name) || !taken.insert(name.to_lowercase());
-                field["name"] = if needs_alias { column_names::alias(&name) } else { name.clone() }.into();
-                continued += usize::from(former.is_some_and(|former| former.field.is_some()));
+                let is_free =
+                    !column_names::is_reserved(&name) && shape.paths(&name).iter().all(|it| !taken.contains(it));
+                let field_name = if is_free { name.clone() } else { column_names::alias(&name) };
+                taken.extend(shape.paths(&field_name));
+                field["name"] = field_name.into();
+                let is_whole =
+                    |former: &Column| former.field.is_some() && former.attributes.is_subset(&column.attributes);
+                continued += usize::from(former.is_some_and(is_whole));
                 column.field = Some(field.clone());
                 outputs.push(Output { name, field, cast, shape });
             }
@@ -127,7 +143,10 @@ impl Plan {
 
     /// Describes the columns for a dry run.
     pub fn describe(&self) -> Value {
-        let describe = |output: &Output| json!({"name": output.name, "type": output.field["type"], "is_unlimited": output.shape.has_unlimited_number()});
+        let describe = |output: &Output| {
+            let cast = output.cast.map(|(ty, typmod)| (ty.to_u32(), typmod));
+            json!({"type": output.field["type"], "cast": cast, "is_unlimited": output.shape.has_unlimited_number()})
+        };
         self.outputs.iter().map(describe).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! The type in which other engines get a value. It need not read back equal, as that of a cold row must, so it is chosen to be
 //! easy to compute with.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, Oid};
@@ -91,6 +91,20 @@ impl Shape {
         json!({"id": id, "name": name, "required": false, "type": self.iceberg(last_id)})
     }
 
+    /// Returns the full names of a field and of all fields in it, in lower case. Those of a schema must differ.
+    pub fn paths(&self, name: &str) -> Vec<String> {
+        let mut all = match self {
+            Self::Scalar(ColumnType::Vector { .. }) => vec![format!("{name}.element").to_lowercase()],
+            Self::List(element) => element.paths(&format!("{name}.element")),
+            Self::Struct(fields) => {
+                fields.iter().flat_map(|(_, field, shape)| shape.paths(&format!("{name}.{field}"))).collect()
+            }
+            _ => Vec::new(),
+        };
+        all.push(name.to_lowercase());
+        all
+    }
+
     pub fn has_unlimited_number(&self) -> bool {
         match self {
             Self::Number { .. } => true,
@@ -113,6 +127,8 @@ fn currency_scale() -> u8 {
 pub struct Meaning {
     /// The attributes of the composite types, and the currency.
     pub parts: Vec<String>,
+    /// Each composite type with the number of each of its attributes.
+    pub attributes: BTreeSet<(u32, i16)>,
     /// The label of each enum value.
     pub labels: BTreeMap<u32, String>,
     /// A type whose text changes in ways that nothing records, such as `regclass` and the row type of a table.
@@ -147,6 +163,7 @@ impl Meaning {
                 locks::type_xact(ty, false);
                 for it in attributes(ty) {
                     self.parts.push(format!("{} {}", it.number, it.type_oid.to_u32()));
+                    self.attributes.insert((ty.to_u32(), it.number));
                     self.add(it.type_oid);
                 }
             }

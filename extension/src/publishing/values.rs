@@ -22,6 +22,8 @@ use crate::{convert::write::Column, pg::io};
 /// The first and the last day of the years 1 to 9999, which every engine can show, counted as PostgreSQL does.
 const FIRST_DAY: i64 = -730_119;
 const LAST_DAY: i64 = 2_921_939;
+/// Zeros at the end of a numeric widen its column up to this scale, which leaves room for any `bigint`.
+const PADDED_SCALE_MAX: u8 = 18;
 
 /// A value that the column's type cannot hold.
 pub struct Unfit {
@@ -152,8 +154,13 @@ impl Values {
 const SEVERAL_DIMENSIONS: Unfit = Unfit { sqlstate: "2202E", what: "an array with several dimensions", types: "text" };
 const NOT_A_DECIMAL: Unfit = Unfit {
     sqlstate: sqlstate::NUMERIC_OUT_OF_RANGE,
-    what: "NaN, an infinity, or a number that needs more than 38 digits at the scale of its column",
+    what: "NaN, an infinity, or a number with more than 38 digits",
     types: "text or double precision",
+};
+const NO_COMMON_SCALE: Unfit = Unfit {
+    sqlstate: sqlstate::NUMERIC_OUT_OF_RANGE,
+    what: "a number that needs more than 38 digits with the decimal places that other values of the column have had",
+    types: "numeric(38,6), text or double precision, as \"default\" if those values are gone",
 };
 
 fn unfit_scalar(ty: ColumnType) -> Unfit {
@@ -183,11 +190,12 @@ fn nearest_time(ty: ColumnType, value: Datum) -> Option<Datum> {
 /// it asks for the least that it needs.
 fn unscaled(body: &[u8], scale: u8, found: &mut Findings) -> Result<i128, Unfit> {
     let (shown, fits) = (numeric::display_scale(body), |scale: &u8| numeric::decode(body, *scale).is_ok());
-    let wanted = u8::try_from(shown).ok().filter(|shown| (scale + 1..=PRECISION).contains(shown)).filter(fits);
+    let wanted = u8::try_from(shown).ok().filter(|shown| (scale + 1..=PADDED_SCALE_MAX).contains(shown)).filter(fits);
     let needed = match (wanted, numeric::decode(body, scale)) {
         (Some(wanted), _) => wanted,
         (None, Ok(value)) => return Ok(value),
         (None, Err(NotDecimal::Inexact)) => (scale + 1..=PRECISION).find(fits).ok_or(NOT_A_DECIMAL)?,
+        (None, Err(NotDecimal::TooWide)) if (0..scale).any(|scale| fits(&scale)) => return Err(NO_COMMON_SCALE),
         (None, Err(_)) => return Err(NOT_A_DECIMAL),
     };
     found.needed_scale = found.needed_scale.max(needed);
