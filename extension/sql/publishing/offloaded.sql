@@ -14,7 +14,8 @@ CREATE OR REPLACE FUNCTION coldfront._default_policy_tables(p coldfront.publish_
            coldfront._view_of(v) AS own, pg_class AS c
      WHERE o.relation = 0 AND starts_with(p.url, o.bucket || '/') AND c.relkind IN ('r', 'p')
        AND c.oid = CASE WHEN EXISTS (SELECT FROM coldfront.publish_table AS t
-                                      WHERE (t.url, t.schema_name, t.table_name) = (p.url, v.schema_name, v.table_name))
+                                      WHERE (t.url, t.schema_name, t.table_name) = (p.url, v.schema_name, v.table_name)
+                                        AND NOT t.is_ended)
                         THEN own ELSE coalesce(pg_partition_root(own), own) END
        AND NOT coldfront._has_row_security(c.oid);
 $$;
@@ -26,7 +27,10 @@ CREATE OR REPLACE FUNCTION coldfront._add_offloaded_tables(p coldfront.publish_l
       FROM coldfront._default_policy_tables(p) AS relation
       JOIN pg_class AS c ON c.oid = relation JOIN pg_namespace AS n ON n.oid = c.relnamespace
      WHERE NOT EXISTS (SELECT FROM coldfront.publish_table AS t
-                        WHERE (t.url, t.schema_name, t.table_name) = (p.url, n.nspname, c.relname));
+                        WHERE (t.url, t.schema_name, t.table_name) = (p.url, n.nspname, c.relname) AND NOT t.is_ended)
+        -- A name stays for as long as its former objects cannot be removed.
+        ON CONFLICT (url, schema_name, table_name) DO UPDATE
+       SET (every, is_offloaded, owner, ignores_policies, is_ended) = (excluded.every, true, NULL, false, false);
 $$;
 
 -- Refuses a call before any file has moved. To name a table is to consent to the publication of all its rows.
