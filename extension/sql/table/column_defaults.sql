@@ -16,13 +16,12 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._has_served_endpoint() RETURNS boolean
     LANGUAGE c AS 'MODULE_PATHNAME', '_has_served_endpoint_wrapper';
 
--- Whether another engine can read the lake: through the catalog, through the endpoint, in a warehouse of its own,
--- or as it is published. The function runs as its owner to read the policies.
+-- Whether another engine can read the lake: through the catalog, through the endpoint, or in a warehouse of its own.
+-- The function runs as its owner to read the settings.
 CREATE OR REPLACE FUNCTION coldfront._has_other_readers() RETURNS boolean
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._has_other_clients() OR coldfront._has_served_endpoint()
-           OR coldfront._embedded_warehouse() IS DISTINCT FROM coldfront._default_warehouse()
-           OR EXISTS (SELECT FROM coldfront.offload_policy WHERE publish IS NOT NULL);
+           OR coldfront._embedded_warehouse() IS DISTINCT FROM coldfront._default_warehouse();
 $$;
 
 -- Returns the statement that marks a column with such a default, or with a former type. It spares all other tables a
