@@ -14,7 +14,7 @@ use coldfront_telemetry::reported::{Sample, Series};
 
 use crate::metrics::{self, STATUS_DUE};
 
-const GROUP: &str = "status";
+const GROUPS: [&str; 2] = ["status", "published"];
 /// A collection that takes longer than this stretches the interval in proportion.
 const USUAL_DURATION: Duration = Duration::from_secs(15);
 /// Workers ask in rounds. Without this tolerance, one that came a moment early would cost a whole round.
@@ -67,7 +67,7 @@ pub fn finish(series: &mut Series, database: &str, gauges: Option<Vec<Sample>>) 
     latest.duration = latest.began.elapsed();
     if let Some(mut gauges) = gauges {
         gauges.push(due_after(latest.stretched_interval()));
-        series.replace(database, GROUP, &gauges);
+        GROUPS.iter().for_each(|group| series.replace(database, group, &gauges));
     }
 }
 
@@ -76,7 +76,7 @@ pub fn retain(series: &mut Series, databases: &[String]) {
     collections().retain(|database, _| {
         let is_kept = databases.contains(database);
         if !is_kept {
-            series.replace(database, GROUP, &[]);
+            GROUPS.iter().for_each(|group| series.replace(database, group, &[]));
         }
         is_kept
     });
