@@ -175,6 +175,7 @@ def test_virtual_columns_are_computed(place):
     after(db, lake, "ALTER TABLE t ADD word text GENERATED ALWAYS AS ('n' || id::text) VIRTUAL")
 
 
+@pytest.mark.slow
 def test_a_rebuilt_table_keeps_its_place(place):
     db, lake = place
     db.execute("CREATE TABLE t AS SELECT 1 AS id, 'x' AS a, 2 AS b")
@@ -195,6 +196,7 @@ def test_a_partitioned_table_is_one_table(place):
     after(db, lake, "ALTER TABLE t DETACH PARTITION low")
 
 
+@pytest.mark.slow
 def test_a_materialized_view_is_published_after_each_kind_of_refresh(place):
     db, lake = place
     db.execute("CREATE TABLE base AS SELECT generate_series(1, 9) AS id; CREATE MATERIALIZED VIEW t AS SELECT id, id / 4.0 AS part FROM base")
@@ -283,6 +285,7 @@ def test_the_metadata_follows_the_specification(place):
             assert all(entry.data_file.file_size_in_bytes == Path(entry.data_file.file_path).stat().st_size for entry in entries)
 
 
+@pytest.mark.slow
 def test_the_deletion_vectors_of_format_version_3_are_applied(place):
     db, lake = place
     create(db, "iceberg", "v text", "i")

@@ -71,6 +71,7 @@ def test_a_heap_table_arrives_with_every_type(matrix):
     assert [kind.name for kind in KINDS if not str(schema.find_type(kind.name)).startswith(kind.iceberg)] == []
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("table", ["tiered", "decoupled"])
 def test_cold_rows_arrive_as_those_of_a_heap(matrix, table):
     db, lake = matrix
@@ -123,6 +124,7 @@ def test_conditions_skip_only_files_without_matching_rows(matrix, kind):
     assert len(table.scan(EqualTo(kind.name, literal)).plan_files()) == 1
 
 
+@pytest.mark.slow
 def test_times_outside_the_common_years_keep_their_values(place):
     db, lake = place
     db.execute("CREATE TABLE t (id int, day date, stamp timestamp)")
@@ -155,6 +157,7 @@ def test_a_numeric_gets_the_scale_that_its_values_need(place):
         assert_rows(db, "t")
 
 
+@pytest.mark.slow
 def test_a_scale_can_be_chosen_again(place):
     db, lake = place
     db.execute("CREATE TABLE t (id int PRIMARY KEY, n numeric); INSERT INTO t VALUES (1, 1e-38)")
@@ -211,6 +214,7 @@ def test_a_type_whose_text_changes_by_itself_must_be_omitted(place):
     assert_rows(db, "t", "SELECT id FROM t")
 
 
+@pytest.mark.slow
 def test_the_settings_of_the_database_change_no_text(place):
     db, lake = place
     db.execute("CREATE TABLE t (id int, span tstzrange, pause interval, spot point, at timestamptz)")

@@ -49,6 +49,7 @@ def test_choices_stay_until_they_are_changed(place):
     assert_rows(db, "t", """SELECT id, n::float8, "A.b"::bigint, r FROM t""")
 
 
+@pytest.mark.slow
 def test_a_cast_that_fails_names_its_row(place):
     db, lake = place
     db.execute("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, '1'), (2, 'two')")
@@ -111,6 +112,7 @@ def test_a_dry_run_calls_no_cast_that_a_role_has_defined(place):
     assert "called" not in publish(db, lake, "t", """dry_run => true, types => '{"t.mood": "int"}'""")
 
 
+@pytest.mark.slow
 def test_the_spellings_of_a_directory_are_one_location(place):
     db, lake = place
     db.execute("CREATE TABLE t AS SELECT 1 AS id")
@@ -137,6 +139,7 @@ def test_bad_locations_are_refused(site, place):
         assert "overlaps" in describe(fails(db, CALL, "22023", params=[location, "{}"]))
 
 
+@pytest.mark.slow
 def test_a_database_with_another_encoding_is_refused(site):
     with new_database(site, "TEMPLATE template0 ENCODING LATIN1 LOCALE_PROVIDER libc LOCALE 'C'") as (db, lake):
         db.execute("CREATE TABLE t AS SELECT 'é' AS v")
@@ -158,6 +161,7 @@ def test_unusual_paths_are_read(keyed_site, bucket_store, path):
             db.execute("CALL coldfront.unpublish(%s)", [location])
 
 
+@pytest.mark.slow
 def test_a_store_that_cannot_replace_objects_is_refused_at_once(keyed_site, bucket_store):
     """Google Cloud Storage answers like this to a key that cannot delete."""
     written = set()
