@@ -124,3 +124,22 @@ tests:
             exp_annotations:
               summary: "The status of database stuck is out of date, so new problems may not show"
               runbook: the-status-is-out-of-date
+  # One failed refresh raises no alert, and neither does a table that has been unpublished since.
+  - interval: 5m
+    input_series:
+      - series: 'coldfront_published_unhealthy{database="app", table="app.events"}'
+        values: "0 1x10"
+      - series: 'coldfront_published_unhealthy{database="app", table="app.orders"}'
+        values: "0 0 0 0 1 0x6"
+      - series: 'coldfront_published_unhealthy{database="app", table="app.daily"}'
+        values: "1 1 1 stale"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: ColdfrontPublicationFails
+      - eval_time: 24m
+        alertname: ColdfrontPublicationFails
+        exp_alerts:
+          - exp_labels: {severity: warning, database: app, table: app.events}
+            exp_annotations:
+              summary: "Other engines do not get the current rows of app.events; coldfront.published_tables shows the cause"
+              runbook: a-published-table-is-not-refreshed

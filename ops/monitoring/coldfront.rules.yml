@@ -92,6 +92,15 @@ groups:
         annotations:
           summary: "{{ $labels.table }} has had undrained rows for {{ $value | humanizeDuration }}"
           runbook: rows-do-not-reach-the-lake
+      - alert: ColdfrontPublicationFails
+        # The state is late, failed, missing, withdrawn or inherited. Keep this duration above `coldfront.status_interval`.
+        expr: coldfront_published_unhealthy == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Other engines do not get the current rows of {{ $labels.table }}; coldfront.published_tables shows the cause"
+          runbook: a-published-table-is-not-refreshed
       - alert: ColdfrontArchiverFails
         expr: coldfront_archiver_failed == 1 or increase(coldfront_archiver_failures_total{table=""}[15m]) > 0
         for: 30m
