@@ -130,20 +130,13 @@ def test_others_go_on_beside_functions_that_sleep_in_every_place(bare: Bare) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("hang", HANGS)
-def test_a_published_table_does_not_stop_the_compactor(keyed_site, bucket_store, hang: str) -> None:
+def test_a_refresh_of_a_published_table_evaluates_no_index(keyed_site, bucket_store) -> None:
     add_roles(keyed_site)
-    add_database(keyed_site)
     run(keyed_site, "app", table("t"), "CREATE INDEX ON t ((v + f(1)))", TIER.format("t"), "CALL coldfront.archive_now('t')")
     with keyed_site.connect() as db:
         offload(db, bucket_store.new_bucket(), "t", more="publish => '1 second'")
-        run(keyed_site, "app", FUNCTION.format(HANGS[hang]))
-        configure(keyed_site, SHORT, ON)
-        await_row(db, "the publication to fail", "SELECT 1 FROM coldfront.maintenance_run WHERE task = 'offload' AND failed")
-        await_other_s_work(keyed_site)
-        await_other_s_work(keyed_site, dbname="second")
-        run(keyed_site, "app", FUNCTION.format(""))
-        await_row(db, "the report", r"SELECT 1 FROM coldfront.check() WHERE part = 'overdue' AND problem ~ 'on public.t .* public.f\('")
+        run(keyed_site, "app", "DELETE FROM t WHERE v = 1", FUNCTION.format(HANGS["exit"]))
+        await_row(db, "the refresh", "SELECT 1 FROM coldfront.published_tables WHERE (state, row_count) = ('ok', 2)")
 
 
 @pytest.mark.slow(keep=1)

@@ -40,7 +40,7 @@ class Site:
 
     def paths(self) -> list[str]:
         own = self.bare.pg.data / "coldfront"
-        directories = [own / "warehouse", own / "pgsql_tmp", own / "journal", self.bare.pg.dir / "lake", self.bare.pg.dir / "cache"]
+        directories = [own / "warehouse", own / "pgsql_tmp", own / "journal", *(self.bare.pg.dir / name for name in ("lake", "cache", "published"))]
         # The reserve of a warehouse has only zeros.
         return [str(path) for directory in directories for path in files(directory) if path.name != ".reserve"]
 
@@ -61,6 +61,7 @@ def create_features(site: Site, db: psycopg.Connection) -> None:
     db.execute("CALL coldfront.vector_train('public', 'vectors', 'e')")
     for bucket in site.former, site.bucket:
         offload(db, bucket, "facts", more="publish => '1 hour'")
+    db.execute("CALL coldfront.publish(%s, '{facts_was}', every => '1 hour')", [str(site.bare.pg.dir / "published")])
     offload(db, site.bucket, "events")
     db.execute("SELECT sum(n) FROM facts; SELECT v FROM facts WHERE id = 5")
     # Another server has left a list, and is then dismissed.
@@ -121,9 +122,10 @@ def allowed_uses(db, name):
 
 @pytest.mark.slow(keep=1)
 def test_no_file_of_any_feature_can_be_used(site, db):
-    everything = site.urls() + site.paths()
-    signs = ["/probe", ".json.gz", ".dismissed", ".gone", ".horizon", "publisher.json", "version-hint.text", "/owners/", ".stub", "/history-"]
-    signs += ["-centroids", "-deletes", "/cache/", "pgsql_tmp_index", "-elsewhere/", "/lake/"]
+    # A key that cannot delete leaves this empty object, which nothing reads.
+    everything = [name for name in site.urls() + site.paths() if not name.endswith("/publication.probe")]
+    signs = ["/probe", ".json.gz", ".dismissed", ".gone", ".horizon", "publication.json", "version-hint.text", "/owners/", ".stub", "/history-"]
+    signs += ["-centroids", "-deletes", "/cache/", "pgsql_tmp_index", "-elsewhere/", "/lake/", "/published-files/", "/runs/"]
     assert [sign for sign in signs if not any(sign in name for name in everything)] == []
     # The commits of one table leave hundreds of files of the same few kinds.
     kinds = {"".join(letter for letter in name.rpartition("/")[2] if letter not in "0123456789abcdef-") + name.rpartition("/")[0]: name for name in everything}
@@ -153,7 +155,7 @@ def test_no_spelling_reaches_them(site, db):
     spellings = [url.replace(*change) for change in changes]
     spellings += [f"file://{path}", path.replace("/data/", "//data/../data/"), f"{link}/{Path(path).name}", f"{link}/new.parquet", f"{link}/*"]
     # What another server will trust must not be planted either.
-    spellings += [f"{site.bucket}/{key}" for key in (f"servers/x/{STAMP}.dismissed", f"expiries/{STAMP}.json", "tables/a/b/c/publisher.json")]
+    spellings += [f"{site.bucket}/{key}" for key in (f"servers/x/{STAMP}.dismissed", f"expiries/{STAMP}.json", "tables/a/publication.json")]
     assert [statement for name in spellings for statement in allowed_uses(db, name)] == []
     fails(db, f"COPY mine FROM '{url.replace('s3:/', site.store.url)}'", "0A000")
 

@@ -27,7 +27,7 @@ BY_PARTITIONS = TIER.replace(")", ", method => 'partitions')")
 PARTITIONS = """CREATE TABLE t (id int, ts timestamptz NOT NULL, day date, v text) PARTITION BY RANGE (ts);
                 CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');
                 CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2021-01-01') TO (MAXVALUE)"""
-VIEWS = ["status", "stat_relations", "tiering_progress", "archive_status()", "index_status", "offload_status", "stat_rollups"]
+VIEWS = ["status", "stat_relations", "tiering_progress", "archive_status()", "index_status", "offload_status", "stat_rollups", "published_tables"]
 WORKERS = ["_due_passes()", "_due_maintenance()", "_due_drains()", "_analysis_candidates(NULL)", "_tables_with_unused_space()", "_status_gauges()"]
 GAUGES = ["_archiver_gauges(true)", "_compactor_gauges(NULL)"]
 
@@ -169,7 +169,7 @@ def test_no_stored_error_reaches_a_monitor_or_a_reader(bare: Bare) -> None:
     # A dump needs to read the tables in extconfig.
     quoting = """SELECT DISTINCT c.oid::regclass::text FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid, pg_extension
                   WHERE (relnamespace, relkind, extname) = ('coldfront'::regnamespace, 'r', 'coldfront') AND c.oid <> ALL (extconfig)
-                    AND attname IN ('error', 'trouble', 'obstacle', 'outcome', 'fault', 'problem', 'content', 'low')"""
+                    AND attname IN ('error', 'trouble', 'obstacle', 'outcome', 'fault', 'failure', 'entry', 'problem', 'content', 'low')"""
     with connect(bare, "reader") as db:
         tables = db.execute(quoting).fetchall()
         assert len(tables) >= 15

@@ -51,7 +51,14 @@ DECLARE
 BEGIN
     p_ignores_policies := coalesce(p_ignores_policies, v_is_same AND v.ignores_policies);
     PERFORM coldfront._check_publishable(p_caller, p_table, p_ignores_policies);
-    PERFORM coldfront._withdraw_table(v.id) WHERE v.owner <> v_class.relowner;
+    IF coldfront._has_hidden_rollup(v_class) THEN
+        RAISE EXCEPTION 'coldfront: cannot publish %, because it stores a rollup that its owner may not read', p_table
+            USING ERRCODE = '42501', HINT = 'The owner needs SELECT on the source, without row security.';
+    ELSIF v.owner <> v_class.relowner THEN
+        PERFORM coldfront._withdraw_table(v.id);
+        -- The error can quote the rows of the former owner.
+        UPDATE coldfront.publish_table SET failure = NULL WHERE id = v.id;
+    END IF;
     INSERT INTO coldfront.publish_table AS t (url, schema_name, table_name, every, owner, ignores_policies)
     SELECT p_url, nspname, v_class.relname, coalesce(coldfront._location_period(l), '1 minute'), v_class.relowner,
            p_ignores_policies
@@ -95,6 +102,8 @@ CREATE OR REPLACE FUNCTION coldfront._request_publishing(p_caller oid, p_locatio
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_url    text := coldfront._location_url(p_location);
+    v_is_all boolean := p_takes_over OR p_allows_owners IS NOT NULL OR p_every IS NOT NULL
+                        OR coalesce(cardinality(p_tables), 0) = 0 AND coalesce(p_types, '{}') = '{}';
     v_tables bigint[];
     v_other  text;
 BEGIN
@@ -103,12 +112,12 @@ BEGIN
     ELSIF p_ignores_policies IS NOT NULL AND p_tables IS NULL THEN
         RAISE EXCEPTION 'coldfront: ignore_row_security needs the tables to which it applies' USING ERRCODE = '22023';
     END IF;
-    PERFORM coldfront._require_period('every', p_every), coldfront._require_location_access(
-        p_caller, v_url, p_takes_over OR p_allows_owners IS NOT NULL OR p_every IS NOT NULL
-                         OR coalesce(cardinality(p_tables), 0) = 0 AND coalesce(p_types, '{}') = '{}');
+    PERFORM coldfront._require_period('every', p_every), coldfront._require_location_access(p_caller, v_url, v_is_all);
     -- Nobody waits for a table while keeping the worker from the location.
     PERFORM coldfront._check_publishable(p_caller, t, true), coldfront._share_relation(t) FROM unnest(p_tables) AS t;
     PERFORM coldfront._lock_location(v_url);
+    -- An administrator may have closed or ended the location during these waits.
+    PERFORM coldfront._require_location_access(p_caller, v_url, v_is_all);
     PERFORM coldfront._add_location(p_caller, v_url, p_takes_over, p_is_dry_run)
       WHERE NOT EXISTS (SELECT FROM coldfront.publish_location WHERE url = v_url);
     PERFORM coldfront._claim_location(v_url) WHERE p_takes_over;
@@ -229,6 +238,9 @@ BEGIN
        AND (metadata IS NOT NULL OR p_request -> 'tables' @> to_jsonb(id))
      ORDER BY p_request -> 'tables' @> to_jsonb(id) DESC, id;
     v_failure := coalesce(v_failure, v.failure);
+    IF v.id IS NOT NULL AND NOT coldfront._shows_values(v.schema_name, v.table_name) THEN
+        v_failure := v_failure || '{"state": "55000", "hint": "Ask its owner to remove the cause."}';
+    END IF;
     v_message := CASE WHEN v.id IS NULL
                           THEN format('could not refresh the tables at %s: %s', p.url, v_failure ->> 'message')
                       ELSE format('could not publish %s at %s: %s', coldfront._published_name(v), p.url,

@@ -68,7 +68,7 @@ CREATE OR REPLACE FUNCTION coldfront._publication_report(t coldfront.publish_tab
            (summary ->> 'total-files-size')::bigint,
            CASE WHEN coldfront._shows_values(t.schema_name, t.table_name) THEN t.adjusted_rows END,
            coldfront._export_progress(t),
-           CASE WHEN s.trouble = t.failure ->> 'message'
+           CASE WHEN s.state = 'failed' AND s.trouble IN (t.failure ->> 'message', l.failure ->> 'message')
                 THEN coldfront._shown_error(t.schema_name, t.table_name, s.trouble) ELSE s.trouble END
       FROM coldfront.publish_location AS l, coldfront._publication_state(t) AS s,
            LATERAL (SELECT t.metadata -> 'snapshots' -> -1 -> 'summary') AS m (summary)

@@ -63,16 +63,37 @@ CREATE OR REPLACE FUNCTION coldfront._has_row_security(p_table regclass) RETURNS
     SELECT EXISTS (SELECT FROM origin JOIN pg_class ON oid = relation WHERE relrowsecurity);
 $$;
 
+-- Whether a table has stored rows of a rollup that its owner may not read. No consent of that owner counts for them.
+CREATE OR REPLACE FUNCTION coldfront._has_hidden_rollup(p pg_class) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.rollup_view
+                    WHERE stored_table::oid = ANY (coldfront._relation_tree(p.oid))
+                       OR stored_table IN (SELECT coldfront._with_ancestors(p.oid)))
+           AND coldfront._hides_rows_from(p.relowner, p.oid);
+$$;
+
+-- Whether a table with cold rows has been dropped, and cannot be restored any more.
+CREATE OR REPLACE FUNCTION coldfront._was_purged(p coldfront.publish_table) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p.state -> 'leaves' @> '[{"is_real": true}]'
+           AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (p.relations))
+           AND NOT EXISTS (SELECT FROM coldfront.kept_table
+                            WHERE (schema_name, table_name) = (p.schema_name, p.table_name) AND purged_at IS NULL
+                              AND dropped_at >= p.refreshed_at);
+$$;
+
 -- Says why readers must not have a table, or returns NULL. A tool that rebuilds a table leaves its name unused for a
--- while, so a missing one keeps its last snapshot for a day.
+-- while, so a missing one keeps its last snapshot for a day, unless its files have been purged.
 CREATE OR REPLACE FUNCTION coldfront._why_withdrawn(p coldfront.publish_table) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p.is_ended THEN 'it has been unpublished'
                 WHEN c.oid IS NULL
                     THEN CASE WHEN p.missing_since < now() - interval '1 day' OR p.metadata IS NULL
+                                   OR coldfront._was_purged(p)
                               THEN 'no table has this name' END
                 WHEN c.relowner <> p.owner THEN 'it has another owner than when it was published'
-                WHEN NOT p.ignores_policies AND coldfront._has_row_security(c.oid) THEN 'it has row security' END
+                WHEN NOT p.ignores_policies AND coldfront._has_row_security(c.oid) THEN 'it has row security'
+                WHEN coldfront._has_hidden_rollup(c) THEN 'it stores a rollup that its owner may not read' END
       FROM (SELECT) AS one LEFT JOIN pg_class AS c ON c.oid = coldfront._published_relation(p);
 $$;
 
