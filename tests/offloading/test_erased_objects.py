@@ -8,10 +8,11 @@ import re
 import shlex
 from datetime import timedelta
 
+import psycopg
 import pytest
 import recovery
 from bare import Bare
-from buckets import bucket_and_key, create_files, expire_bucket, offload, running_store, stub_files
+from buckets import WRITE, bucket_and_key, create_files, expire_bucket, offload, running_store, stub_files
 from cloud import store_error
 from conftest import SCRATCH
 from published import location_of, read_with_duckdb
@@ -47,8 +48,10 @@ class Site(Bare):
             for statement in statements:
                 db.execute(statement)
 
-    def offload(self, more=""):
+    def offload(self, more="", deletes=True):
         with self.connect() as db:
+            if more and deletes:
+                self.store.give_key(db, [*WRITE, "s3:DeleteObject"])
             offload(db, self.bucket, more=more)
 
     def erase(self, server=None):
@@ -82,9 +85,17 @@ class Site(Bare):
             else:
                 recovery.run_program(self.pg, "compactor", *shlex.split(line)[1:])
 
-    def with_marker(self):
+    def erase_partly(self):
+        with pytest.raises(psycopg.errors.IoError, match="still have them"):
+            self.erase()
+
+    def published_reports(self):
+        with self.connect() as db:
+            return [remedy for _, problem, remedy in findings(db, "published") if "erased rows" in problem]
+
+    def with_marker(self, below="files"):
         read = self.store.cloud.s3.get_object
-        return {url for url in self.store.objects(self.bucket) if MARKER.encode() in decoded(url, read(**bucket_and_key(url))["Body"].read())}
+        return {url for url in self.store.objects(self.bucket, below) if MARKER.encode() in decoded(url, read(**bucket_and_key(url))["Body"].read())}
 
     def recorded(self):
         with self.connect() as db:
@@ -205,12 +216,12 @@ def test_an_erasure_publishes_after_a_restart(site):
     assert site.publishes_the_row()
     site.erase()
     assert not site.publishes_the_row()
-    assert site.reports("other engines") == []
+    assert (site.with_marker("tables"), site.published_reports()) == (set(), [])
 
 
 @pytest.mark.slow
-def test_an_erasure_soon_after_a_restart_is_published_without_a_call(site):
-    """The server must watch the marks for one interval before it publishes, as it does with the defaults."""
+def test_an_erasure_soon_after_a_restart_does_not_wait_for_the_marks(site):
+    """The server watches the marks for one interval, as it does with the defaults, but a restart cannot be a clone."""
     site.offload(DAILY)
     site.pg.stop()
     site.pg.settings |= {"coldfront.mark_interval": "1h", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s"}
@@ -220,10 +231,7 @@ def test_an_erasure_soon_after_a_restart_is_published_without_a_call(site):
     site.pg.stop()
     site.pg.start()
     site.erase()
-    assert site.publishes_the_row() and len(site.reports("other engines")) == 1
-    site.clock.step(2 / 24)
-    wait_until("the publication", lambda: not site.reports("other engines"), 90, site.pg.log)
-    assert not site.publishes_the_row()
+    assert not site.publishes_the_row() and site.with_marker("tables") == set()
 
 
 def test_an_erasure_empties_the_cache_on_disk(site):
@@ -248,15 +256,25 @@ def test_a_purge_empties_the_caches_on_disk(site):
 def test_a_publication_is_reported_while_it_shows_the_row(site, store):
     site.offload(DAILY)
     with store.failing(lambda request: store_error(403, "AccessDenied") if "tables" in request.target else None):
-        site.erase()
-    assert site.publishes_the_row()
-    ((_, remedy),) = site.reports("other engines")
-    assert len(site.reports("could not be searched")) == 1
+        site.erase_partly()
+        assert site.publishes_the_row()
+        (remedy,) = site.published_reports()
     site.follow(remedy)
     assert not site.publishes_the_row()
-    assert len(site.reports()) == 1
+    assert (site.with_marker("tables"), site.published_reports()) == (set(), [])
     site.let_backups_expire()
     assert (site.reports(), site.with_marker()) == ([], set())
+
+
+@pytest.mark.slow
+def test_published_objects_that_the_key_cannot_delete_are_reported_until_they_have_gone(site):
+    site.offload(DAILY, deletes=False)
+    site.erase_partly()
+    assert not site.publishes_the_row()
+    assert site.with_marker("tables") and len(site.published_reports()) == 1
+    site.expire()
+    assert site.with_marker("tables") == set() and not site.publishes_the_row()
+    wait_until("the end of the report", lambda: not site.published_reports(), 60, site.pg.log)
 
 
 @pytest.mark.slow
@@ -268,10 +286,9 @@ def test_a_restored_backup_replaces_the_erased_row_once_it_has_taken_over(site):
     with started(site.pg) as db:
         site.erase()
         assert site.publishes_the_row()
-        ((_, _, remedy),) = findings(db, "buckets")[-1:]
-        db.execute(remedy.splitlines()[1].removeprefix("-- In the successor: "))
-        recovery.run_program(site.pg, "compactor", "run", "--all", "--task", "offload")
-        assert not site.publishes_the_row()
+        assert db.execute("SELECT FROM coldfront.publish_object WHERE entry IS NOT NULL").rowcount == 0
+        db.execute("CALL coldfront.publish(%s, take_over => true)", [f"{site.bucket}/tables/{site.pg.dbname}"])
+        assert not site.publishes_the_row() and site.with_marker("tables") == set()
 
 
 @pytest.mark.slow

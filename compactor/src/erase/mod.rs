@@ -127,18 +127,18 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
     }
     let connection = &mut session.connection;
     // The state of a publication has the bounds of its files, and is among the heaps. A location that fails stops no other step.
-    let published = published::purge(connection, table).await;
+    let published = published::purge(connection, table, settings).await;
     heaps::rewrite(connection, table, &targets, settings).await?;
     for target in &targets {
         files::empty_caches(connection, target).await?;
     }
     record::finish(connection).await?;
-    published?;
     let mut patience = Patience::new(false);
     for target in &targets {
         Indexes { table: target.name.clone(), with_keys: false }.complete(connection, &mut patience).await;
     }
     notes.extend(limits(connection, table).await?);
+    published?;
     notes.push(format!("the deleted rows of {name} are erased"));
     Ok(())
 }

@@ -22,11 +22,15 @@ DECLARE
     v_url    text;
     v_number bigint;
 BEGIN
-    FOR v_url IN SELECT DISTINCT url FROM coldfront._own_erased_publications(p_table) ORDER BY url LOOP
+    FOR v_url IN SELECT DISTINCT url FROM coldfront._erased_publications(p_table) ORDER BY url LOOP
         PERFORM coldfront._lock_location(v_url);
         v_number := coldfront._request_refresh(v_url, '{}') ->> 'number';
-        UPDATE coldfront.publish_table SET purge_request = v_number
+        -- An error can quote a deleted row.
+        UPDATE coldfront.publish_table SET (purge_request, failure) = (v_number, NULL)
          WHERE url = v_url AND id IN (SELECT id FROM coldfront._erased_publications(p_table));
+        -- So can the bounds in the state of a copy, which must not go on from those objects if it takes over.
+        PERFORM coldfront._withdraw_table(id) FROM coldfront._erased_publications(p_table)
+          WHERE url = v_url AND id NOT IN (SELECT id FROM coldfront._own_erased_publications(p_table));
     END LOOP;
 END
 $$;
@@ -39,8 +43,9 @@ CREATE OR REPLACE FUNCTION coldfront._awaits_purge(p coldfront.publish_table) RE
 $$;
 
 -- Whether no object has the deleted rows any more. A table that could not be exported again is withdrawn instead, until
--- its next refresh succeeds. If its objects cannot be removed either, this raises an error.
-CREATE OR REPLACE FUNCTION coldfront._is_purged(p_table regclass) RETURNS boolean
+-- its next refresh succeeds. If its objects cannot be removed either, this raises an error. With p_is_overdue, a
+-- lock on any table of the location counts as a failure.
+CREATE OR REPLACE FUNCTION coldfront._is_purged(p_table regclass, p_is_overdue boolean DEFAULT false) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v          coldfront.publish_table;
@@ -49,7 +54,11 @@ BEGIN
     FOR v IN SELECT * FROM coldfront._own_erased_publications(p_table) ORDER BY url, id LOOP
         v_location := l FROM coldfront.publish_location AS l WHERE url = v.url;
         v := t FROM coldfront.publish_table AS t WHERE id = v.id;
-        IF v_location.answered < v_location.requested THEN
+        -- The first export of a neighbor can take hours.
+        CONTINUE WHEN v.id IS NULL OR v.metadata IS NOT NULL AND NOT coldfront._awaits_purge(v);
+        IF v_location.answered < v_location.requested
+           AND (p_is_overdue AND v_location.failure ->> 'state' = '55P03' AND v_location.taken = v_location.requested
+                AND v_location.began_at <= v_location.ended_at) IS NOT TRUE THEN
             PERFORM coldfront._wake_publisher() WHERE v_location.taken < v_location.requested;
             RETURN false;
         ELSIF v.purge_request IS NOT NULL OR v.ends_history THEN
@@ -58,10 +67,10 @@ BEGIN
             RETURN false;
         ELSIF coldfront._awaits_purge(v) THEN
             RAISE EXCEPTION 'coldfront: the objects at % still have them: %', coldfront._published_url(v),
-                coalesce(v_location.failure ->> 'message', v_location.removal_error, 'they have not been removed yet')
+                coalesce(v_location.removal_error, v_location.failure ->> 'message', 'they have not been removed yet')
                 USING ERRCODE = '58030', DETAIL = 'All other steps of the erasure are done.',
                       HINT = 'Make sure that the server can delete objects there, or run coldfront-compactor '
-                             'expire-bucket. Then repeat the call.';
+                             'expire-bucket. coldfront.check() reports them until they have gone.';
         END IF;
     END LOOP;
     RETURN true;

@@ -7,7 +7,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
                WHEN 'withdrawn' THEN format('%s has been withdrawn from %s, because %s', r.relation, t.url, r.trouble)
                ELSE format('%s is not refreshed at %s, because %s. %s', r.relation, t.url, r.trouble,
                            coalesce('Other engines read its rows of ' || date_trunc('second', r.refreshed_at),
-                                    'Other engines cannot read it yet')) END,
+                                    'It has no current snapshot for other engines')) END,
            CASE WHEN coldfront._published_relation(t) IS NULL
                     THEN format('CALL coldfront.unpublish(%L, tables => %L);', t.url, ARRAY[r.relation])
                 -- Whoever runs a remedy should not thereby consent to what another role or a policy hides.
@@ -25,14 +25,15 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
     SELECT 'warning',
            format('objects that no reader needs cannot be removed at %s%s: %s. Allow the storage credentials to delete '
                   'objects below this path only, and then refresh it%s', url,
-                  CASE WHEN EXISTS (SELECT FROM coldfront.publish_table AS t
-                                     WHERE t.url = l.url AND coldfront._awaits_purge(t))
-                       THEN ', although they may have erased rows or withdrawn tables' END,
+                  CASE WHEN is_urgent THEN ', although they may have erased rows or withdrawn tables' END,
                   coldfront._shown_error(NULL, NULL, regexp_replace(reason, '^coldfront: ', '')),
                   (SELECT '. Otherwise run coldfront-compactor expire-bucket' FROM coldfront.offload_bucket AS b
                     WHERE starts_with(l.url, b.url || '/') LIMIT 1)),
            format('CALL coldfront.%s(%L);', CASE WHEN is_ended THEN 'unpublish' ELSE 'publish' END, url)
       FROM coldfront.publish_location AS l,
-           coalesce(removal_error, CASE WHEN is_ended THEN failure ->> 'message' END) AS reason
+           LATERAL (SELECT EXISTS (SELECT FROM coldfront.publish_table AS t
+                                    WHERE t.url = l.url AND coldfront._awaits_purge(t))) AS u (is_urgent),
+           coalesce(removal_error, CASE WHEN is_ended OR is_urgent AND failure ->> 'state' <> '55P03'
+                                        THEN failure ->> 'message' END) AS reason
      WHERE reason IS NOT NULL AND coldfront._is_own_location(l) AND NOT pg_is_in_recovery();
 $$;
