@@ -19,6 +19,7 @@ const SESSION_SETTINGS: &str = "SET search_path = pg_catalog, pg_temp; SET state
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const INVALID_AUTHORIZATION_CLASS: &str = "28";
 const INVALID_CATALOG_NAME: &str = "3D000";
+const WRONG_OBJECT_TYPE: &str = "42809";
 const NOT_IN_PREREQUISITE_STATE: &str = "55000";
 
 pub struct Server {
@@ -134,6 +135,7 @@ fn failure(error: sqlx::Error) -> Refusal {
     tracing::warn!(reason, "a request failed");
     match code.as_str() {
         NOT_IN_PREREQUISITE_STATE => Refusal::Unavailable(reason),
+        WRONG_OBJECT_TYPE => Refusal::PartialTable(reason),
         code if code.starts_with(INVALID_AUTHORIZATION_CLASS) => Refusal::NotAuthorized,
         _ => Refusal::Unavailable("PostgreSQL could not answer: see the log of coldfront-endpoint".to_owned()),
     }

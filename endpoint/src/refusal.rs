@@ -13,6 +13,8 @@ pub enum Refusal {
     /// This and the next error are also those for an object that the role may not see.
     NoNamespace(String),
     NoTable(String, String),
+    /// The role may read the table in PostgreSQL, but Iceberg has only some of its rows.
+    PartialTable(String),
     NoView,
     Unsupported,
     TooSlow,
@@ -28,7 +30,9 @@ impl Refusal {
             Self::BadRequest(_) | Self::UnsupportedGrant => StatusCode::BAD_REQUEST,
             Self::NotAuthorized => StatusCode::UNAUTHORIZED,
             Self::ReadOnly => StatusCode::FORBIDDEN,
-            Self::NoCatalog(_) | Self::NoNamespace(_) | Self::NoTable(..) | Self::NoView => StatusCode::NOT_FOUND,
+            Self::NoCatalog(_) | Self::NoNamespace(_) | Self::NoTable(..) | Self::PartialTable(_) | Self::NoView => {
+                StatusCode::NOT_FOUND
+            }
             Self::Unsupported => StatusCode::NOT_ACCEPTABLE,
             Self::TooSlow => StatusCode::REQUEST_TIMEOUT,
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
@@ -46,7 +50,7 @@ impl Refusal {
             Self::ReadOnly => "ForbiddenException",
             Self::NoCatalog(_) => "NoSuchWarehouseException",
             Self::NoNamespace(_) => "NoSuchNamespaceException",
-            Self::NoTable(..) => "NoSuchTableException",
+            Self::NoTable(..) | Self::PartialTable(_) => "NoSuchTableException",
             Self::NoView => "NoSuchViewException",
             Self::Unsupported => "UnsupportedOperationException",
             Self::Unavailable(_) => "ServiceUnavailableException",
@@ -72,7 +76,7 @@ impl Refusal {
                                     role that may connect to this database"
                 .to_owned(),
             Self::ReadOnly => "this catalog is read-only: make the change in PostgreSQL".to_owned(),
-            Self::NoCatalog(why) | Self::Unavailable(why) => why.clone(),
+            Self::NoCatalog(why) | Self::PartialTable(why) | Self::Unavailable(why) => why.clone(),
             Self::NoNamespace(name) => {
                 format!("namespace {name} does not exist, or has no table that this role may read")
             }

@@ -165,11 +165,11 @@ def test_a_partition_follows_its_parent(site, endpoint, db, schema, sees):
     db.execute(f"INSERT INTO t {OLD_ROWS}; REVOKE ALL ON part FROM analyst; GRANT SELECT ON t TO auditor; ALTER TABLE part OWNER TO keeper")
     db.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')")
     run_program(site.pg, "archiver", "run", "--table", f"{schema}.t")
-    assert ids(endpoint, schema, "part") == list(range(1, 91))
+    assert ids(endpoint, schema, "part_cold") == list(range(1, 91))
     db.execute("ALTER TABLE t ENABLE ROW LEVEL SECURITY; GRANT SELECT ON part TO analyst")
-    assert not sees("part")
+    assert not sees("part_cold")
     db.execute("ALTER TABLE t DISABLE ROW LEVEL SECURITY; ALTER TABLE part ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
-    assert not sees("part") and sees("part", "auditor")
+    assert not sees("part_cold") and sees("part_cold", "auditor")
 
 
 def test_the_stored_rows_of_a_rollup_need_access_to_its_source(db, sees):
@@ -249,9 +249,9 @@ def test_the_copies_of_a_first_pass_are_hidden(site, endpoint, db, schema):
     db.execute("DELETE FROM t WHERE id = 1")
     with sql_catalog(site.pg) as catalog:
         assert catalog.load_table((schema, "t")).scan().count() == 90
-    assert ids(endpoint, schema) == []
+    assert ids(endpoint, schema, "t_cold") == []
     run_program(site.pg, "archiver", "run", "--table", f"{schema}.t")
-    assert ids(endpoint, schema) == list(range(2, 91))
+    assert ids(endpoint, schema, "t_cold") == list(range(2, 91))
 
 
 @pytest.mark.slow
@@ -261,8 +261,8 @@ def test_a_hot_period_of_zero_shows_all_rows_after_a_drain(site, endpoint, db, s
     db.execute("CALL coldfront.tier_table('t', hot_period => '0')")
     run_program(site.pg, "archiver", "run", "--table", f"{schema}.t")
     write(db, "INSERT INTO t VALUES (6); DELETE FROM t WHERE id = 1; UPDATE t SET _file = 'changed' WHERE id = 2")
-    assert ids(endpoint, schema) == [2, 3, 4, 5, 6]
-    assert endpoint.duckdb().execute(f"FROM app.{schema}.t ORDER BY id").fetchall() == db.execute("TABLE t ORDER BY id").fetchall()
+    assert ids(endpoint, schema, "t_cold") == [2, 3, 4, 5, 6]
+    assert endpoint.duckdb().execute(f"FROM app.{schema}.t_cold ORDER BY id").fetchall() == db.execute("TABLE t ORDER BY id").fetchall()
 
 
 @pytest.mark.slow
@@ -270,14 +270,14 @@ def test_a_table_with_rows_beyond_its_cutoff_is_unavailable(site, endpoint, db):
     create_partitioned(site.pg, "events", "id int, ts timestamptz NOT NULL", [-5, 0])
     db.execute("INSERT INTO public.events VALUES (1, now() - interval '5 months'), (2, now()); GRANT SELECT ON public.events TO analyst")
     archive(site.pg, "events")
-    assert ids(endpoint, "public", "events") == [1]
+    assert ids(endpoint, "public", "events_cold") == [1]
     # This is the first step of a restore, which leaves the rows in Iceberg.
     db.execute("SELECT coldfront._restore('public', 'events', '-infinity')")
-    response = endpoint.ask("namespaces/public/tables/events")
+    response = endpoint.ask("namespaces/public/tables/events_cold")
     assert response.status_code == 503 and "beyond its cutoff" in response.text
-    assert endpoint.ask("namespaces/public/tables/events", "stranger").status_code == 404
+    assert endpoint.ask("namespaces/public/tables/events_cold", "stranger").status_code == 404
     archive(site.pg, "events")
-    assert ids(endpoint, "public", "events") == [1]
+    assert ids(endpoint, "public", "events_cold") == [1]
 
 
 def test_a_new_column_appears_once_the_files_have_it(endpoint, db, schema):
@@ -293,10 +293,10 @@ def test_a_standby_serves_its_tables(site, db, schema):
     db.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')")
     run_program(site.pg, "archiver", "run", "--table", f"{schema}.t")
     with standby_of(site) as standby, running(standby) as endpoint:
-        assert ids(endpoint, schema) == list(range(1, 91))
+        assert ids(endpoint, schema, "t_cold") == list(range(1, 91))
         db.execute("REVOKE SELECT ON t FROM analyst")
         wait_for_replay(db, standby)
-        assert endpoint.ask(f"namespaces/{schema}/tables/t").status_code == 404
+        assert endpoint.ask(f"namespaces/{schema}/tables/t_cold").status_code == 404
 
 
 @pytest.mark.slow
@@ -318,7 +318,7 @@ def test_files_in_an_object_store(own_stack):
 def test_the_examples_of_the_guide(site, endpoint):
     def example(part: str) -> str:
         (text,) = [block.text for block in blocks(REPO / "docs/guides/endpoint.md") if part in block.text]
-        return text.replace("http://127.0.0.1:8181/app", endpoint.url)
+        return text.replace("http://127.0.0.1:8181/app", endpoint.url).replace("/srv/lake", f"{site.run_dir}/guide")
 
     with site.connect() as db:
         for statement in example("CREATE ROLE").split(";\n"):

@@ -88,7 +88,10 @@ CREATE OR REPLACE FUNCTION coldfront._served_tables(p_schema text, p_table text)
               FROM coldfront.tiered_views AS v,
                    concat(CASE WHEN coldfront._kind(v) IN ('by_rows', 'by_partitions') THEN '_cold' END) AS suffix
              WHERE v.schema_name = coalesce(p_schema, v.schema_name) AND coldfront._lake_is_embedded()
-               AND (p_table IS NULL OR p_table IN (v.table_name::text, v.table_name || '_cold')))
+               AND (p_table IS NULL OR p_table IN (v.table_name::text, v.table_name || '_cold'))
+               AND (suffix = ''
+                    OR NOT EXISTS (SELECT FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+                                    WHERE n.nspname = v.schema_name AND c.relname = v.table_name || suffix)))
            AS t (schema_name, table_name, relation, id, iceberg_table, distance)
      WHERE relation IS NOT NULL AND table_name = coalesce(p_table, table_name)
      ORDER BY schema_name, table_name, distance, id NULLS LAST;
@@ -233,9 +236,9 @@ DECLARE
                                   WHERE schema_name = p_schema AND table_name = p_table);
 BEGIN
     IF coldfront._lake_is_embedded() AND coldfront._may_read_whole(p_role, coldfront._view_of(v)) THEN
-        RAISE EXCEPTION 'coldfront: other engines cannot read all rows of %, because it has not been published',
+        RAISE EXCEPTION 'coldfront: other engines cannot read all rows of %, because this server has not published it',
             coldfront._view_of(v)
-            USING ERRCODE = '55000',
+            USING ERRCODE = '42809',
                   HINT = format('Call coldfront.publish() for it. The table %s_cold has only its cold rows.', p_table);
     END IF;
 END
