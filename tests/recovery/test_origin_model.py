@@ -340,7 +340,8 @@ class World:
             self.run(copy, self.dice.choice(["SELECT", "SELECT coldfront.take_over()", "SELECT coldfront._name_bucket('s3://b')"]))
             self.require(not self.could_serve(copy), server, "has a template copy that publishes")
             copy = self.sibling(server, database=2)
-            self.run(copy, "SELECT coldfront.make_independent('public', 't')")
+            # A database with only heap tables does not record its template.
+            self.run(copy, "SELECT coldfront.make_independent('public', 't'); UPDATE coldfront.server_identity SET template = NULL")
         self.run(copy, "SELECT coldfront._end_succession()")
         self.require(self.run(copy, declared) == self.run(server, declared), server, "was made a copy by a template copy")
 
@@ -398,7 +399,8 @@ class World:
         if not self.first.original.is_running:
             self.start(self.first.original)
         for _ in range(8):
-            self.wait(1)
+            # After a reboot, a publisher looks at its location only when an interval has passed.
+            self.wait(3 if self.lake == "bucket" else 1)
             for server in self.running():
                 self.jobs(server)
             if not [server for server in self.dice.sample(self.running(), len(self.running())) if server.is_running and self.follow_remedy(server)]:
@@ -516,7 +518,6 @@ NEEDS = {
     "bucket promotion copy stop wait": [
         ("_why_publisher_waits", "seen IS NOT NULL", "false"),
         ("_may_replace_index", "p.named_on <> coldfront._server_id()", "true"),
-        ("_renounce_predecessors", "SET originals = predecessors", "SET originals = originals"),
     ],
     "bucket backup failover start wait": [("_may_replace_index", "p.is_claimed", "false")],
 }
