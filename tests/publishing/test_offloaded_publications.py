@@ -124,7 +124,7 @@ def test_a_late_publication_is_reported(db, bucket_store):
     await_rows(bucket_store, db, "facts")
 
 
-@pytest.mark.slow(keep=["backup"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["backup", "clone"])
 def test_a_copy_publishes_nothing_in_the_path_of_its_stopped_original(keyed_site, bucket_store, kind):
     bucket, own = bucket_store.new_bucket(), bucket_store.new_bucket()

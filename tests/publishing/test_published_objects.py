@@ -93,6 +93,7 @@ def cancel(db, call):
     assert call.error.sqlstate == "57014"
 
 
+@pytest.mark.slow(keep=["overwritten"])
 @pytest.mark.parametrize("harm", ["deleted", "overwritten"])
 def test_the_next_refresh_rebuilds_whatever_is_lost(db, bucket_store, harm):
     location, names = bucket_store.new_bucket(), ("t", "facts")

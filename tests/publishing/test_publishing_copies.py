@@ -287,7 +287,7 @@ def test_a_location_that_is_gone_does_not_stop_the_others_after_a_reboot(site):
         assert len(read_with_duckdb(None, f"{other}/public/t")) == 299
 
 
-@pytest.mark.slow(keep=["template"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["template", "dump"])
 def test_a_copy_of_the_database_publishes_nothing_until_it_takes_over(site, kind):
     site.publish_table()

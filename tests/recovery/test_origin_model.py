@@ -340,8 +340,9 @@ class World:
             self.run(copy, self.dice.choice(["SELECT", "SELECT coldfront.take_over()", "SELECT coldfront._name_bucket('s3://b')"]))
             self.require(not self.could_serve(copy), server, "has a template copy that publishes")
             copy = self.sibling(server, database=2)
-            # A database with only heap tables does not record its template.
-            self.run(copy, "SELECT coldfront.make_independent('public', 't'); UPDATE coldfront.server_identity SET template = NULL")
+            self.run(copy, "SELECT coldfront.make_independent('public', 't')")
+            # A database that only publishes heap tables does not record its template.
+            self.run(copy, "UPDATE coldfront.server_identity SET template = NULL FROM coldfront.publish_location")
         self.run(copy, "SELECT coldfront._end_succession()")
         self.require(self.run(copy, declared) == self.run(server, declared), server, "was made a copy by a template copy")
 

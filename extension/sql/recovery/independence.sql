@@ -150,7 +150,8 @@ DECLARE
 BEGIN
     IF (v_is_copied OR EXISTS (SELECT FROM coldfront._open_predecessors() WHERE is_replaced))
        AND NOT coldfront._bakery_armed() AND coldfront._template_database() IS NULL
-       AND NOT coldfront._has_locations(p_only_of_template => true) THEN
+       AND NOT coldfront._has_locations(p_only_of_template => true)
+       AND NOT EXISTS (SELECT FROM coldfront.offload_bucket AS b WHERE coldfront._listing_neighbor(b) IS NOT NULL) THEN
         PERFORM coldfront._declare_copy(coldfront._server_id()), coldfront._warn_of_copied_server();
     END IF;
 END
