@@ -138,7 +138,8 @@ def test_no_file_of_any_feature_can_be_used(site, db):
 def test_offloaded_rows_stay_hidden_from_patterns(site, db):
     root = site.bucket.rpartition("/")[0]
     patterns = [f"{site.bucket}/files/*/*.parquet", f"{site.former}/files/*/*.parquet", f"{root}/**/*.parquet", f"{root}/*/f*/*/no*.parquet"]
-    patterns += [f"{site.bucket}/servers/*/*", f"{site.bucket}/tables/*/*/*/*.json", f"{site.moved}/*/data/*", f"{site.bare.pg.data}/cold*/w*/**/*.parquet"]
+    patterns += [f"{site.bucket}/tables/{key}" for key in ("*/*.json", "*/*/*/*/*.json", "*/*/*/*/*.parquet")]
+    patterns += [f"{site.bucket}/servers/*/*", f"{site.moved}/*/data/*", f"{site.bare.pg.data}/cold*/w*/**/*.parquet"]
     assert [statement for pattern in patterns for statement in allowed_uses(db, pattern)] == []
     db.execute("RESET ROLE")
     facts = max((size, url) for url, size in site.store.objects(site.former).items())[1]

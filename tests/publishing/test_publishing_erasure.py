@@ -70,7 +70,7 @@ def state_of(db, table: str = "t") -> str:
     return db.execute("SELECT state FROM coldfront.published_tables WHERE relation = %s", [f"public.{table}"]).fetchone()[0]
 
 
-@pytest.mark.slow(keep=["heap", "tiered"])
+@pytest.mark.slow(keep=["tiered"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_object_has_an_erased_value(site, db, location, kind):
     KINDS[kind](db)

@@ -128,6 +128,7 @@ def test_an_administrator_publishes_only_what_it_may_read(case):
         fails(case.root, f"CALL coldfront.publish('{place}')", "22023")
 
 
+@pytest.mark.slow(keep=["policies", "name"])
 @pytest.mark.parametrize(
     "change",
     [
@@ -171,6 +172,7 @@ def test_a_partition_does_not_bypass_the_policies_of_its_parent(case):
     case.refused("app", "'{part}', ignore_row_security => true")
 
 
+@pytest.mark.slow(keep=["policies"])
 @pytest.mark.parametrize("disguise", ["SELECT", "ALTER TABLE {} ENABLE ROW LEVEL SECURITY"], ids=["plain", "policies"])
 def test_the_stored_rows_of_a_rollup_need_access_to_its_source(case, disguise):
     case["other"].execute("CREATE TABLE source AS SELECT now() - interval '1 day' AS ts")
