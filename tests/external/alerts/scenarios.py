@@ -186,6 +186,14 @@ def warehouse_of_an_idle_server_is_read_only(site):
     site.bare.warehouse.chmod(0o700)
 
 
+@scenario("status", Alert("PublicationFails", "plain"))
+def published_table_gets_row_security(site):
+    site.run("CREATE TABLE plain AS SELECT 1 AS id", f"CALL coldfront.publish('{site.bare.run_dir}/lake', '{{plain}}', every => '1 second')")
+    site.run("ALTER TABLE plain ENABLE ROW LEVEL SECURITY")
+    yield
+    site.run("ALTER TABLE plain DISABLE ROW LEVEL SECURITY")
+
+
 @scenario("status", Alert("StatusStale"))
 def list_of_tiered_tables_stays_locked(site):
     with site.pg.connect() as holder, holder.transaction():
