@@ -109,7 +109,8 @@ $$;
 -- What a server has named since it moved stays its own when it gets a new identity.
 CREATE OR REPLACE FUNCTION coldfront._carry_locations(p_former_server text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    UPDATE coldfront.publish_location SET (named_on, moved_to) = (coldfront._server_id(), coldfront._new_place())
+    UPDATE coldfront.publish_location
+       SET (named_on, moved_to, mount) = (coldfront._server_id(), coldfront._new_place(), coldfront._lister_id())
      WHERE named_on = p_former_server AND moved_to = coldfront._place();
     UPDATE coldfront.offload_bucket SET named_on = coldfront._server_and_place()
      WHERE named_on = p_former_server || ' ' || coldfront._place();
