@@ -62,7 +62,7 @@ RUNS = [
     Run("torture-keys", "torture WHAT=keys ROUNDS=30 SEED={seed}", 2),
     Run("torture-steps", "torture WHAT=steps ORDERS=100 SEED={seed}", 2),
     Run("torture-tiering", "torture WHAT=tiering ROWS=200000 KILLS=6 SEED={seed}", 12),
-    Run("torture-publish", "torture WHAT=publish REFRESHES=100 SEED={seed}", 3),
+    Run("torture-publish", "torture WHAT=publish REFRESHES=100 BUCKET=1 SEED={seed}", 3),
     Run("torture-recovery", "torture WHAT=recovery POINTS=3 SEED={seed}", 3),
     Run("torture-subscription", "torture WHAT=subscription SECONDS=60 KILLS=4 SEED={seed}", 5),
     Run("torture-outage", "torture WHAT=outage SECONDS=100", 3),

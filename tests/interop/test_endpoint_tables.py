@@ -83,11 +83,11 @@ def ids(endpoint, schema: str, table: str = "t", role: str = "analyst") -> list[
 
 @pytest.mark.slow
 def test_duckdb_and_pyiceberg_return_the_rows_of_postgresql(endpoint, db, schema):
-    db.execute("CREATE TABLE t (id bigint PRIMARY KEY, at timestamp, total numeric(9, 2), note text, tags int[], gone int) USING iceberg")
+    db.execute("CREATE TABLE t (id bigint PRIMARY KEY, at timestamp, total numeric(9, 2), note text, tags real[], gone int) USING iceberg")
     reader, catalog = endpoint.duckdb(), RestCatalog("app", uri=endpoint.url, credential=f"analyst:{PASSWORD}")
     for statement in (
         "SELECT",
-        "INSERT INTO t SELECT i, date '2024-01-01' + i, i / 4.0, nullif('é' || i % 5, 'é0'), ARRAY[i, NULL], i FROM generate_series(1, 500) AS i",
+        "INSERT INTO t SELECT i, date '2024-01-01' + i, i / 4.0, nullif('é' || i % 5, 'é0'), ARRAY[i, -i], i FROM generate_series(1, 500) AS i",
         "DELETE FROM t WHERE id % 7 = 0; UPDATE t SET total = -total WHERE id % 5 = 0",
         "ALTER TABLE t DROP gone; ALTER TABLE t RENAME note TO remark",
     ):
@@ -338,8 +338,8 @@ def test_a_converted_column_has_its_former_type_until_the_files_have_the_new_one
     db.execute("ALTER TABLE t ALTER ts TYPE timestamptz, ALTER n TYPE numeric")
     write(db, "INSERT INTO t VALUES ('2020-01-03 04:00+01', 2.25)")
     for types in ["timestamp", "decimal(9, 2)"], ["timestamptz", "string"]:
-        assert [str(field.field_type) for field in catalog.load_table((schema, "t")).schema().fields] == types
+        assert [str(field.field_type) for field in catalog.load_table((schema, "t_cold")).schema().fields] == types
         with endpoint.duckdb() as reader:
-            rows = reader.execute(f"SELECT epoch(ts), CAST(n AS VARCHAR) FROM app.{schema}.t ORDER BY 1").fetchall()
+            rows = reader.execute(f"SELECT epoch(ts), CAST(n AS VARCHAR) FROM app.{schema}.t_cold ORDER BY 1").fetchall()
         assert rows == db.execute("SELECT extract(epoch FROM ts)::float8, n::text FROM t ORDER BY 1").fetchall()
         Compactor(site, site.dir).compact(f"{schema}.t")

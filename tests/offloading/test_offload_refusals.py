@@ -81,7 +81,10 @@ def test_a_bucket_that_cannot_be_used(db, bucket_store, fault, reason):
     if fault in rights:
         bucket_store.give_key(db, rights[fault])
     elif fault in ("wrong secret", "no store"):
-        db.execute("SELECT coldfront.set_storage_secret('cloud-key', 'hidden', %s)", [bucket_store.url if fault == "wrong secret" else f"http://127.0.0.1:{free_port()}"])
+        db.execute(
+            "SELECT coldfront.set_storage_secret('cloud-key', 'hidden', %s)",
+            [bucket_store.url if fault == "wrong secret" else f"http://127.0.0.1:{free_port()}"],
+        )
     with pytest.raises(Exception, match=reason) as refusal:
         offload(db, bucket)
     assert bucket.split("/")[2] in str(refusal.value)

@@ -15,7 +15,7 @@ from buckets import create_events, create_files, empty_caches, large_files, offl
 from cloud import KEY, REGION, SECRET, store_error
 from conftest import SCRATCH
 from probe import describe, fails
-from published import location_of, publish
+from published import location_of, new_reader, publish
 from pyiceberg.catalog.noop import NoopCatalog
 from pyiceberg.io.pyarrow import PyArrowFileIO
 from pyiceberg.serializers import FromInputFile
@@ -105,6 +105,22 @@ def test_google_cloud_storage_with_the_identity_of_the_machine(keyed_site, bucke
     with keyed_site.connect() as db:
         db.execute("SELECT coldfront.set_storage_secret_identity('gcp', %s, NULL, %s)", [REGION, bucket_store.cloud.store.url])
     offload_and_restore(keyed_site, bucket_store.new_bucket().replace("s3:", "gs:"))
+
+
+@pytest.mark.slow
+def test_tables_are_published_on_google_cloud_storage(keyed_site, bucket_store):
+    bucket = bucket_store.new_bucket()
+    with keyed_site.connect() as db:
+        db.execute("SELECT coldfront.set_storage_secret_identity('gcp', %s, NULL, %s)", [REGION, bucket_store.cloud.store.url])
+        create_events(db, "events", rows=1000)
+        for statement in "SELECT", "DELETE FROM events WHERE id % 100 = 0":
+            db.execute(statement)
+            publish(db, bucket.replace("s3:", "gs:"), "events", "every => '1 hour'")
+            with new_reader(None) as reader:
+                address = f"ENDPOINT '127.0.0.1:{bucket_store.cloud.port}', URL_STYLE 'path', USE_SSL false"
+                reader.execute(f"CREATE SECRET (TYPE gcs, KEY_ID '{KEY}', SECRET '{SECRET}', REGION '{REGION}', {address})")
+                rows = reader.execute(f"SELECT id, v FROM iceberg_scan('{location_of(db, 'events')}') ORDER BY id").fetchall()
+            assert rows == db.execute("SELECT id, v FROM events ORDER BY id").fetchall()
 
 
 def locked_bucket(store):

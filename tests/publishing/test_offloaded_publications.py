@@ -11,7 +11,7 @@ import recovery
 from bare import Bare
 from buckets import WRITE, add_file, create_events, create_files, expire_bucket, offload
 from conftest import SCRATCH
-from published import assert_whole, read_with_duckdb, read_with_pyiceberg, s3_properties
+from published import assert_whole, load, location_of, publish, read_with_duckdb, read_with_pyiceberg, s3_properties
 from pyiceberg.exceptions import RESTError
 from rest_endpoint import PASSWORD, running
 from stack import wait_until
@@ -179,3 +179,13 @@ def test_the_endpoint_serves_an_offloaded_table_once_it_is_published(keyed_site,
             assert other.pyiceberg(**s3_properties(bucket_store)).load_table("public.facts").metadata == table.metadata
         with started(copy := clone(keyed_site.pg, "staging")), running(copy) as other, pytest.raises(RESTError, match="published"):
             other.pyiceberg(**s3_properties(bucket_store)).load_table("public.facts")
+
+
+def test_a_renamed_table_of_the_default_policy_keeps_its_omissions(db, bucket_store):
+    create_files(db, "facts", files=1, rows=200)
+    offload(db, bucket_store.new_bucket(), more=HOURLY)
+    (location,) = db.execute("SELECT location FROM coldfront.published_tables").fetchone()
+    publish(db, location, more="""types => '{"facts.v": "omit"}'""")
+    db.execute("ALTER TABLE facts RENAME TO renamed")
+    publish(db, location)
+    assert load(bucket_store, location_of(db, "renamed")).schema().column_names == ["id", "n"]

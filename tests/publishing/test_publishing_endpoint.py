@@ -88,6 +88,17 @@ def test_a_tiered_table_has_its_name_only_while_it_is_published(endpoint, db, sc
     assert served(endpoint, schema) == set()
 
 
+def test_types_that_would_mislead_keep_an_iceberg_table_from_its_name(endpoint, db, schema, location):
+    db.execute("CREATE DOMAIN price AS money; CREATE TYPE line AS (n int, cost price); CREATE DOMAIN exact AS numeric(38, 2)")
+    misleading = {"cash": "money", "grid": "int[]", "total": "numeric", "wide": "numeric(39)", "nested": "line"}
+    for name, kind in (misleading | {"plain": "exact", "embedding": "real[]"}).items():
+        db.execute(f"CREATE TABLE {name} (v {kind}) USING iceberg")
+    assert served(endpoint, schema) == {"plain", "embedding", *(f"{name}_cold" for name in misleading)}
+    db.execute("INSERT INTO cash VALUES (12.34)")
+    publish(db, location, "cash", "every => '1 hour'")
+    assert [str(row["v"]) for row in endpoint.pyiceberg().load_table((schema, "cash")).scan().to_arrow().to_pylist()] == ["12.34"]
+
+
 @pytest.mark.slow
 def test_a_published_iceberg_table_and_a_materialized_view_are_served(endpoint, db, schema, location):
     create_files(db, "t", files=1, rows=600)

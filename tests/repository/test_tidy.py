@@ -116,8 +116,8 @@ def test_only_the_description_of_a_table_finds_its_parts_by_name():
 
 
 def test_rows_are_read_and_written_with_the_hidden_columns():
-    """Only requests to a catalog, and the partition specs and sort orders, concern a table's stored schema."""
-    stored = {f"common/lake/src/{name}.rs" for name in ("metadata/hidden", "metadata/conversions", "metadata/moved_specs", "write/keys")}
+    """Only requests to a catalog, the partition specs and sort orders, and published tables concern a table's stored schema."""
+    stored = {f"common/lake/src/{name}.rs" for name in ("metadata/hidden", "metadata/conversions", "metadata/moved_specs", "publishing", "write/keys")}
     stored |= {f"engine/src/{name}.rs" for name in ("publish/definition", "raw/statement", "txn/hidden_columns", "txn/tables")}
     sources = tracked("common/lake/src/*.rs", "engine/src/*.rs", "compactor/src/*.rs")
     assert {name for name in sources if ".current_schema()" in code(name)} == stored

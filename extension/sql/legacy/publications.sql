@@ -9,7 +9,9 @@ BEGIN
     -- therefore keeps publishing in a bucket only if it has done so from the volume as it is mounted now.
     UPDATE coldfront.server_identity SET originals = predecessors
      WHERE EXISTS (SELECT FROM coldfront.offload_bucket) AND pg_catalog.current_setting('coldfront.warehouse') = '';
-    UPDATE coldfront.offload_bucket SET named_on = coldfront._server_id() WHERE owner = coldfront._lister_id();
+    UPDATE coldfront.offload_bucket SET named_on = coldfront._server_id()
+     WHERE owner = coldfront._lister_id()
+        OR url NOT IN (SELECT bucket FROM coldfront.offload_policy WHERE publish IS NOT NULL);
     INSERT INTO coldfront.publish_location (url, default_every, named_on, named_in, mount)
     SELECT coldfront._offload_location(b.url), pg_catalog.min(p.publish) FILTER (WHERE p.relation = 0),
            CASE WHEN b.owner = coldfront._lister_id()

@@ -120,8 +120,8 @@ BEGIN
     PERFORM coldfront._require_location_access(p_caller, v_url, v_is_all);
     PERFORM coldfront._add_location(p_caller, v_url, p_takes_over, p_is_dry_run)
       WHERE NOT EXISTS (SELECT FROM coldfront.publish_location WHERE url = v_url);
-    PERFORM coldfront._claim_location(v_url) WHERE p_takes_over;
-    v_other := coldfront._why_not_publisher(l) FROM coldfront.publish_location AS l WHERE url = v_url;
+    v_other := coldfront._why_not_publisher(l) FROM coldfront.publish_location AS l
+                WHERE url = v_url AND NOT p_takes_over;
     IF v_other IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: cannot publish at %, because %', v_url, v_other
             USING ERRCODE = '55000', HINT = coldfront._take_over_advice(v_url);
@@ -140,6 +140,8 @@ BEGIN
     END IF;
     PERFORM coldfront._published_columns(coldfront._published_relation(t), choices)
        FROM coldfront.publish_table AS t WHERE id = ANY (v_tables) AND (state IS NULL OR p_types <> '{}');
+    -- This can give the server a new identity, which no rollback undoes.
+    PERFORM coldfront._claim_location(v_url) WHERE p_takes_over;
     RETURN coldfront._request_refresh(
         v_url, CASE WHEN v_tables <> '{}' THEN v_tables
                     ELSE ARRAY(SELECT id FROM coldfront.publish_table WHERE url = v_url) END);
@@ -148,7 +150,7 @@ EXCEPTION WHEN SQLSTATE 'CFPUB' THEN
     GET STACKED DIAGNOSTICS v_other = PG_EXCEPTION_DETAIL;
     PERFORM coldfront._report_publishing_plan(t)
        FROM jsonb_populate_recordset(NULL::coldfront.publish_table, v_other::jsonb) AS t;
-    RAISE NOTICE 'coldfront: % can be used; nothing has been changed', v_url;
+    RAISE NOTICE 'coldfront: % can be read; nothing has been changed or written', v_url;
     RETURN NULL;
 END
 $$;

@@ -71,8 +71,24 @@ BEGIN
 END
 $$;
 
+-- Whether the lake stores a column in a form that other engines would compute wrongly with: money as an integer, a
+-- large numeric as text, or an array with a trailer.
+CREATE OR REPLACE FUNCTION coldfront._has_misleading_type(p_table regclass) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE used (type, modifier) AS (
+        SELECT atttypid, atttypmod FROM pg_attribute WHERE attrelid = p_table AND attnum > 0
+        UNION
+        SELECT coalesce(a.atttypid, t.typbasetype), coalesce(a.atttypmod, t.typtypmod)
+          FROM used JOIN pg_type AS t ON t.oid = type
+          LEFT JOIN pg_attribute AS a ON a.attrelid = t.typrelid AND a.attnum > 0)
+    SELECT EXISTS (SELECT FROM used JOIN pg_type AS t ON t.oid = type
+                    WHERE type = 'money'::regtype OR t.typcategory = 'A' AND type <> 'real[]'::regtype AND typtype = 'b'
+                       OR type = 'numeric'::regtype AND (modifier - 4) >> 16 NOT BETWEEN 1 AND 38);
+$$;
+
 -- Returns the names under which tables are served, and for each either its publication or its registry entry. Only a
--- whole table has its own name; the cold rows of a tiered table get the suffix "_cold", unless that name is taken.
+-- whole table with faithful values has its own name. The lake's form of any other gets the suffix "_cold", unless that
+-- name is taken.
 CREATE OR REPLACE FUNCTION coldfront._served_tables(p_schema text, p_table text)
     RETURNS TABLE (schema_name text, table_name text, relation regclass, published_id bigint, iceberg_table text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -86,7 +102,9 @@ CREATE OR REPLACE FUNCTION coldfront._served_tables(p_schema text, p_table text)
             UNION ALL
             SELECT v.schema_name, v.table_name || suffix, coldfront._view_of(v), NULL, v.iceberg_table, length(suffix)
               FROM coldfront.tiered_views AS v,
-                   concat(CASE WHEN coldfront._kind(v) IN ('by_rows', 'by_partitions') THEN '_cold' END) AS suffix
+                   concat(CASE WHEN coldfront._kind(v) = 'read_only' THEN NULL
+                               WHEN coldfront._kind(v) IN ('by_rows', 'by_partitions')
+                                    OR coldfront._has_misleading_type(coldfront._view_of(v)) THEN '_cold' END) AS suffix
              WHERE v.schema_name = coalesce(p_schema, v.schema_name) AND coldfront._lake_is_embedded()
                AND (p_table IS NULL OR p_table IN (v.table_name::text, v.table_name || '_cold'))
                AND (suffix = ''
@@ -236,10 +254,11 @@ DECLARE
                                   WHERE schema_name = p_schema AND table_name = p_table);
 BEGIN
     IF coldfront._lake_is_embedded() AND coldfront._may_read_whole(p_role, coldfront._view_of(v)) THEN
-        RAISE EXCEPTION 'coldfront: other engines cannot read all rows of %, because this server has not published it',
+        RAISE EXCEPTION 'coldfront: other engines cannot read % whole, because this server has not published it',
             coldfront._view_of(v)
             USING ERRCODE = '42809',
-                  HINT = format('Call coldfront.publish() for it. The table %s_cold has only its cold rows.', p_table);
+                  HINT = format('Call coldfront.publish() for it. The table %s_cold has only its cold rows, in the '
+                                'types of the lake.', p_table);
     END IF;
 END
 $$;

@@ -1,6 +1,5 @@
 //! Looks up and calls cast functions.
 
-use coldfront_core::sqlstate;
 use pgrx::pg_sys::{self, CoercionContext::COERCION_EXPLICIT, Datum};
 
 use super::{
@@ -8,7 +7,6 @@ use super::{
     tree::{Tree, Walk},
     user_code,
 };
-use crate::error::Error;
 
 /// Returns the type and the modifier that a text names, or raises an error.
 pub fn parse_type(text: &str) -> (pg_sys::Oid, i32) {
@@ -26,9 +24,9 @@ pub fn exists(from: pg_sys::Oid, to: pg_sys::Oid) -> bool {
 
 /// Returns the expression that casts a value. The cast must [exist](exists).
 ///
-/// Raises an error if the cast calls a role's code. The owner of a type can define its casts at any time, and they would run
+/// The error is a function of the cast that is a role's code. The owner of a type can define its casts at any time, and they would run
 /// as the owner of another role's table.
-pub fn explicit(value: Tree<'_>, (to, typmod): (pg_sys::Oid, i32)) -> Tree<'_> {
+pub fn explicit(value: Tree<'_>, (to, typmod): (pg_sys::Oid, i32)) -> Result<Tree<'_>, pg_sys::Oid> {
     let (from, form, parser) = (value.type_oid(), pg_sys::CoercionForm::COERCE_EXPLICIT_CAST, std::ptr::null_mut());
     // SAFETY: a cast without unknown literals needs no parser state.
     let cast = unsafe {
@@ -47,13 +45,10 @@ pub fn explicit(value: Tree<'_>, (to, typmod): (pg_sys::Oid, i32)) -> Tree<'_> {
     for function in cast.own_nodes::<pg_sys::FuncExpr>().into_iter().map(|call| call.funcid()) {
         let language = functions::owner_and_language(function).1.to_u32();
         if !catalog::is_built_in(function) && !user_code::COMPILED.contains(&language) {
-            let message =
-                format!("coldfront: a refresh does not call the cast function {}", functions::signature(function));
-            let hint = "Publish the column with its default type, or add a generated column with the converted value.";
-            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
+            return Err(function);
         }
     }
-    cast
+    Ok(cast)
 }
 
 /// Returns the function that casts one type to another, or `None` if there is no cast or it needs no function.

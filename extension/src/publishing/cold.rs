@@ -14,7 +14,6 @@ use roaring::{RoaringBitmap, RoaringTreemap};
 use super::{
     output::{Output, Projection},
     state::Leaf,
-    step::Clock,
 };
 use crate::{
     delta::search,
@@ -123,7 +122,7 @@ impl<'a> Cold<'a> {
         projection: &Projection,
         state: &mut Leaf,
         exported: &mut Rows,
-        (output, clock): (&mut Output, &mut Clock),
+        output: &mut Output,
     ) -> Result<u64> {
         let start = Instant::now();
         let live = self.live_rows(state, exported)?;
@@ -140,8 +139,8 @@ impl<'a> Cold<'a> {
             );
         }
         let mut remaining: u64 = wanted.values().map(|(_, rows)| rows.len()).sum();
-        clock.excuse(start);
-        while !wanted.is_empty() && !output.is_full() && !clock.is_up() {
+        output.clock.excuse(start);
+        while !wanted.is_empty() && !output.is_full() {
             let (mut rows, mut sources) = (RowSet::default(), HashMap::new());
             while rows.len() < QUERY_ROWS
                 && sources.len() < QUERY_FILES
@@ -153,7 +152,7 @@ impl<'a> Cold<'a> {
             let mut excluded = live.clone().split_off(|file, _| sources.contains_key(&file));
             excluded.remove_all(&rows);
             // SAFETY: the condition on the projection is the same.
-            remaining -= unsafe { self.export(projection, (&rows, &sources), excluded, (output, clock)) }?;
+            remaining -= unsafe { self.export(projection, (&rows, &sources), excluded, output) }?;
         }
         Ok(remaining)
     }
@@ -167,12 +166,14 @@ impl<'a> Cold<'a> {
         projection: &Projection,
         (rows, sources): (&RowSet, &HashMap<u64, String>),
         excluded: RowSet,
-        (output, clock): (&mut Output, &Clock),
+        output: &mut Output,
     ) -> Result<u64> {
+        // A distant store can take longer than the step to deliver the first rows.
+        let mut opened = Some(Instant::now());
         let nested = Nested { files: rows.files().map(name_of).collect(), excluded, ..Nested::default() };
         let (mut scan, mut count) = (self.open(self.lake, &|number| projection.needs(number), nested), 0);
         let (mut ids, mut has_ended) = (Vec::with_capacity(CHUNK_ROWS), false);
-        while !has_ended && !output.is_full() && (count == 0 || !clock.is_up()) {
+        while !has_ended && (count == 0 || !output.is_full()) {
             yielding::serve();
             ids.clear();
             for _ in 0..CHUNK_ROWS {
@@ -189,6 +190,7 @@ impl<'a> Cold<'a> {
                     }
                 }
             }
+            opened.take().into_iter().for_each(|start| output.clock.excuse(start));
             for of_file in ids.chunk_by(|one, next| one.0 == next.0) {
                 let positions: Vec<u64> = of_file.iter().map(|(_, position)| u64::from(*position)).collect();
                 output.note_sources(&sources[&of_file[0].0], &positions);

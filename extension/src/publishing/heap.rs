@@ -11,7 +11,6 @@ use roaring::RoaringTreemap;
 use super::{
     output::{Output, Projection},
     state::Heap,
-    step::Clock,
 };
 use crate::{
     error::Result,
@@ -49,7 +48,7 @@ pub unsafe fn compare(
     (snapshot, position): (Snapshot<'_>, u64),
     state: &mut Heap,
     (mut pages, exported): (RoaringTreemap, &RoaringTreemap),
-    (output, clock): (&mut Output, &mut Clock),
+    output: &mut Output,
 ) -> Result<Compared> {
     let blocks = table.blocks();
     pages |= std::mem::take(&mut state.pending.0);
@@ -64,13 +63,21 @@ pub unsafe fn compare(
     let (mut found, mut known) = (Compared::default(), exported.iter());
     let (mut former, mut new, mut ids) = (Vec::new(), Vec::new(), Vec::new());
     let (mut is_full, mut unread_pages, mut read) = (false, 0, (0, 0));
-    for block in pages {
+    for block in &pages {
         let first = block * OFFSETS;
         known.advance_to(first);
         former.clear();
         former.extend(known.clone().take_while(|id| *id < first + OFFSETS));
-        is_full = is_full || output.is_full() || clock.is_up();
-        if block >= u64::from(blocks) {
+        is_full = is_full || output.is_full();
+        if is_full && known.clone().next().is_none() {
+            // Each step of a first export would otherwise visit all remaining pages.
+            let mut rest = pages.clone();
+            rest.remove_range(..block);
+            rest.remove_range(u64::from(blocks)..);
+            unread_pages += rest.len();
+            state.pending.0 |= rest;
+            break;
+        } else if block >= u64::from(blocks) {
             found.gone.extend(&former);
             continue;
         } else if is_full && former.is_empty() {
@@ -79,7 +86,7 @@ pub unsafe fn compare(
             continue;
         }
         yielding::serve();
-        let compared_since = (!former.is_empty()).then(Instant::now);
+        let (start, was_exported) = (Instant::now(), !former.is_empty());
         let is_settled = reader.read(block as u32);
         let (mut former, mut last_xmin) = (former.iter().copied().peekable(), None);
         new.clear();
@@ -94,7 +101,10 @@ pub unsafe fn compare(
             }
         }
         found.gone.extend(former);
-        compared_since.into_iter().for_each(|start| clock.excuse(start));
+        // A page without a row to export can come again in each step.
+        if was_exported || new.is_empty() {
+            output.clock.excuse(start);
+        }
         read = (read.0 + 1, read.1 + reader.visible().len() as u64);
         if !is_settled || (is_full && !new.is_empty()) {
             state.pending.0.insert(block);

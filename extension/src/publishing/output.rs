@@ -22,9 +22,10 @@ use super::{
 use crate::{
     deparse::table_rows,
     engine::{file_job, row_batches::RowBatches},
-    error::{Error, Result},
+    error::{Error, OrRaise, Result},
+    gucs,
     pg::{
-        cast, catalog, expressions,
+        cast, catalog, expressions, functions,
         gate::Unprivileged,
         handles::{Rel, Slot, Stored as _},
         io,
@@ -36,15 +37,26 @@ use crate::{
 
 /// Once a numeric needs another scale, the rows are useless. This many more are read, in case they need a larger one still.
 const SAMPLED_ROWS: u64 = 100_000;
+/// The engine is asked for errors after this many batches.
+const CHECKED_BATCHES: u32 = 32;
 const TOO_LARGE: Unfit = Unfit { sqlstate: sqlstate::PROGRAM_LIMIT, what: "a value that is too large", types: "" };
 /// An error shows this many characters of each value of a row's key.
 const SHOWN_CHARS: usize = 64;
 
-/// How much a step may export from a table.
+/// Says when a step stops exporting the rows of a table.
 #[derive(Clone, Copy)]
-pub struct Budget {
-    pub deadline: Instant,
-    pub rows: u64,
+pub struct Clock(pub Instant);
+
+impl Clock {
+    fn is_up(self) -> bool {
+        Instant::now() >= self.0
+    }
+
+    /// Leaves out the time since `start`, in which rows were only compared. Each step has to do that, so a table whose
+    /// comparison takes longer than a step would never get its new rows.
+    pub fn excuse(&mut self, start: Instant) {
+        self.0 += start.elapsed();
+    }
 }
 
 /// Finds the published values in the rows of one partition.
@@ -69,7 +81,7 @@ impl Projection {
                     true => build.column(1, leaf.oid(), number).node(),
                     false => table_rows::generation_expression(build, leaf, number),
                 };
-                let value = column.cast.map_or(value, |to| cast::explicit(value, to));
+                let value = column.cast.map_or(value, |to| cast::explicit(value, to).map_err(refused_cast).or_raise());
                 (number, (!is_stored || column.cast.is_some()).then(|| token.prepare(value.as_ptr().cast(), estate)))
             };
             let columns = columns.iter().map(column).collect();
@@ -108,6 +120,12 @@ impl Projection {
     }
 }
 
+fn refused_cast(function: pg_sys::Oid) -> Error {
+    let message = format!("coldfront: a refresh does not call the cast function {}", functions::signature(function));
+    let hint = "Publish the column with its default type, or add a generated column with the converted value.";
+    Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint)
+}
+
 /// The first two characters of a packed SQLSTATE are its class.
 const CLASS_MASK: i32 = (1 << 12) - 1;
 const DATA_EXCEPTION: i32 = pgrx::PgSqlErrorCode::ERRCODE_DATA_EXCEPTION as i32;
@@ -130,8 +148,11 @@ pub struct Output<'a> {
     is_useless: bool,
     memory: Option<RowMemory>,
     input: Option<RowBatches>,
+    batches: u32,
     batch_bytes: usize,
-    budget: Budget,
+    pub clock: Clock,
+    /// How many rows the step may export from the table.
+    rows_max: u64,
     rows: u64,
     content: Content,
 }
@@ -148,7 +169,7 @@ impl<'a> Output<'a> {
         (location, target): (&'a Location, &'a publishing::Table),
         columns: &'a [Column],
         key: &'a [String],
-        budget: Budget,
+        clock: Clock,
         has_expressions: bool,
     ) -> Self {
         let values: Vec<_> = columns.iter().map(|column| Values::new(&column.shape)).collect();
@@ -163,15 +184,17 @@ impl<'a> Output<'a> {
             is_useless: false,
             memory,
             input: None,
+            batches: 0,
             batch_bytes: 0,
-            budget,
+            clock,
+            rows_max: gucs::maintenance::pass_batch_rows(),
             rows: 0,
             content: Content::default(),
         }
     }
 
     pub fn is_full(&self) -> bool {
-        self.rows >= self.budget.rows || Instant::now() >= self.budget.deadline
+        self.rows >= self.rows_max || self.clock.is_up()
     }
 
     /// Converts a row. [`Self::note_sources`] must follow.
@@ -204,7 +227,7 @@ impl<'a> Output<'a> {
         };
         converted.map_err(|(at, cause)| self.refusal(projection, row, at, cause))?;
         if needs_scale && !std::mem::replace(&mut self.is_useless, true) {
-            self.budget.rows = self.budget.rows.min(self.rows + SAMPLED_ROWS);
+            self.rows_max = self.rows_max.min(self.rows + SAMPLED_ROWS);
         }
         if found.is_adjusted {
             self.content.adjusted.0.insert(self.rows);
@@ -266,7 +289,9 @@ impl<'a> Output<'a> {
         let input = match &mut self.input {
             Some(input) => {
                 // This reports a failure to write before all rows have been read in vain.
-                self.location.ask_for_job::<()>(input.input, Action::AwaitData)?;
+                if self.batches.is_multiple_of(CHECKED_BATCHES) {
+                    self.location.ask_for_job::<()>(input.input, Action::AwaitData)?;
+                }
                 input
             }
             none => {
@@ -276,6 +301,7 @@ impl<'a> Output<'a> {
                 input
             }
         };
+        self.batches += 1;
         input.send_batch(&batch)
     }
 

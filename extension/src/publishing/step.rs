@@ -16,6 +16,7 @@ use serde_json::json;
 use super::{
     candidates,
     location::Location,
+    output::Clock,
     state::{self, Job},
     table::{self, Context},
 };
@@ -40,22 +41,6 @@ const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// These errors are no fault of the table. For example, REINDEX has locked the index of its TOAST table, or its cutoff has been
 /// lowered since the snapshot.
 const CONFLICTS: [&str; 3] = [LOCK_NOT_AVAILABLE, sqlstate::SERIALIZATION_FAILURE, "40P01"];
-
-/// Says when a step stops exporting the rows of a table.
-#[derive(Clone, Copy)]
-pub struct Clock(Instant);
-
-impl Clock {
-    pub fn is_up(self) -> bool {
-        Instant::now() >= self.0
-    }
-
-    /// Leaves out the time since `start`, in which rows were only compared. Each step has to do that, so a table whose
-    /// comparison takes longer than a step would never get its new rows.
-    pub fn excuse(&mut self, start: Instant) {
-        self.0 += start.elapsed();
-    }
-}
 
 /// Returns the time of the snapshot. A table that fails has its error recorded, and keeps its state.
 ///
@@ -86,9 +71,13 @@ pub fn run(url: &str) -> Result<pg_sys::TimestampTz> {
     let deadline = Instant::now() + STEP_TIME;
     let is_unfinished = |job: &&Job| !job.is_visible && (job.is_building || job.state.is_none());
     let favored = jobs.iter().find(is_unfinished).map(|job| job.id);
+    // The comparison of one table can take longer than a step, and the others must still catch up with their writers.
+    let is_behind = |job: &&Job| job.is_visible && job.is_building;
+    let share = LEAST_TIME.max(STEP_TIME / jobs.iter().filter(is_behind).count().max(1) as u32);
     for (job, pages) in jobs.iter().zip(pages) {
+        let least = if is_behind(&job) { share } else { LEAST_TIME };
         let has_least_time = job.is_visible || favored == Some(job.id);
-        let clock = Clock(if has_least_time { deadline.max(Instant::now() + LEAST_TIME) } else { deadline });
+        let clock = Clock(if has_least_time { deadline.max(Instant::now() + least) } else { deadline });
         let export = || {
             let (root, tree) = (opened[&job.relation.into()].get(), &trees[&job.relation]);
             let leaves = leaves(root, tree.iter().map(|oid| opened[oid].get())).or_raise();

@@ -1,9 +1,6 @@
 //! Brings the files of one published table closer to a snapshot.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, time::Instant};
 
 use coldfront_core::publishing::{
     self, Action, Written,
@@ -19,13 +16,11 @@ use super::{
     definition::Plan,
     heap,
     location::Location,
-    output::{Budget, Exported, Output, Projection},
+    output::{Clock, Exported, Output, Projection},
     state::{self, Job, Leaf, Outcome, State},
-    step::Clock,
 };
 use crate::{
     error::Result,
-    gucs,
     pg::{
         gate::Unprivileged,
         handles::{Rel, Snapshot, Stored as _},
@@ -151,19 +146,17 @@ impl Export<'_> {
         plan: &Plan,
         relations: &[Rel<'_>],
         mut pages: HashMap<Oid, RoaringTreemap>,
-        mut clock: Clock,
+        clock: Clock,
     ) -> Result<(Exported, Rows, u64)> {
         let start = Instant::now();
-        // The clock limits the time.
-        let budget = Budget { deadline: start + Duration::from_hours(1), rows: gucs::maintenance::pass_batch_rows() };
         let Context { location, snapshot, position } = *self.context;
         let has_expressions = plan.outputs.iter().any(|output| output.cast.is_some())
             || relations.iter().any(|table| table.descriptor().columns().any(|column| !column.is_stored()));
-        let mut output = Output::new((location, &self.target), &plan.outputs, &self.job.key, budget, has_expressions);
+        let mut output = Output::new((location, &self.target), &plan.outputs, &self.job.key, clock, has_expressions);
         // Each comparison takes the rows that are still there out of this, so those of a vanished source stay.
         let (mut exported, mut remaining_rows) = (Rows::default(), 0);
         self.files.iter().for_each(|file| exported.add_all(file.live()));
-        clock.excuse(start);
+        output.clock.excuse(start);
         for (leaf, &table) in self.leaves.iter_mut().zip(relations) {
             let lake = if leaf.is_real { Lake::of(table)? } else { None };
             // SAFETY: the step has admitted only relations with heap's format, and the projection is that of this one.
@@ -172,11 +165,11 @@ impl Export<'_> {
                 // The cold rows come first, because they are less likely to change during a long build.
                 if let Some(lake) = &lake {
                     let cold = Cold { table, lake, snapshot };
-                    remaining_rows += cold.compare(&projection, leaf, &mut exported, (&mut output, &mut clock))?;
+                    remaining_rows += cold.compare(&projection, leaf, &mut exported, &mut output)?;
                 }
                 let known = (pages.remove(&table.oid()).unwrap_or_default(), &exported.take(&leaf.heap.source));
-                let target = (&mut output, &mut clock);
-                let found = heap::compare((table, &projection), (snapshot, position), &mut leaf.heap, known, target)?;
+                let found =
+                    heap::compare((table, &projection), (snapshot, position), &mut leaf.heap, known, &mut output)?;
                 exported.add(&leaf.heap.source, found.gone);
                 remaining_rows += found.remaining_rows;
                 Result::Ok(())

@@ -1,10 +1,10 @@
 //! Converts the values of one published column to Arrow.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use arrow_array::{
     ArrayRef, ListArray, StructArray,
-    builder::{Decimal128Builder, FixedSizeBinaryBuilder, Int64Builder},
+    builder::{Decimal128Builder, FixedSizeBinaryBuilder, Int64Builder, StringBuilder},
 };
 use arrow_buffer::{NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{DataType, Field};
@@ -14,10 +14,13 @@ use coldfront_core::{
     sqlstate,
     types::ColumnType,
 };
-use pgrx::pg_sys::Datum;
+use pgrx::pg_sys::{Datum, Oid, TYPTYPE_ENUM};
 
 use super::shape::{PRECISION, Shape};
-use crate::{convert::write::Column, pg::io};
+use crate::{
+    convert::write::Column,
+    pg::{io, types},
+};
 
 /// The first and the last day of the years 1 to 9999, which every engine can show, counted as PostgreSQL does.
 const FIRST_DAY: i64 = -730_119;
@@ -45,6 +48,8 @@ pub struct Findings {
 
 pub enum Values {
     Scalar(ColumnType, Column),
+    /// An enum, with the labels that have been looked up. They cannot change before the step ends.
+    Label(Oid, BTreeMap<u32, String>, StringBuilder),
     Number(u8, Decimal128Builder),
     Money(Decimal128Builder),
     Oid(Int64Builder),
@@ -59,6 +64,9 @@ impl Values {
             |scale: u8| Decimal128Builder::new().with_data_type(DataType::Decimal128(PRECISION, scale.cast_signed()));
         match shape {
             Shape::Scalar(ColumnType::Uuid) => Self::Uuid(FixedSizeBinaryBuilder::new(16)),
+            Shape::Scalar(ColumnType::AsText { type_oid }) if types::kind((*type_oid).into()) == TYPTYPE_ENUM => {
+                Self::Label((*type_oid).into(), BTreeMap::new(), StringBuilder::new())
+            }
             Shape::Scalar(ty) => {
                 let mut column = Column::new(*ty, "");
                 column.printer = column.printer.map(|printer| printer.unchanged());
@@ -96,6 +104,12 @@ impl Values {
                     let appended = column.append(nearest.or(value).unwrap_or(Datum::null()), value.is_none());
                     found.bytes += appended.map_err(|_| unfit_scalar(*ty))?;
                 }
+                Self::Label(ty, labels, column) => {
+                    let label =
+                        value.map(|it| &*labels.entry(it.value() as u32).or_insert_with(|| io::output(it, *ty)));
+                    found.bytes += label.map_or(0, String::len);
+                    column.append_option(label);
+                }
                 Self::Number(scale, column) => {
                     let convert = |value| io::with_varlena(value, |body| unscaled(body, *scale, found));
                     column.append_option(value.map(convert).transpose()?);
@@ -131,6 +145,7 @@ impl Values {
     pub fn finish(&mut self) -> ArrayRef {
         match self {
             Self::Scalar(_, column) => column.finish(),
+            Self::Label(_, _, column) => Arc::new(column.finish()),
             Self::Number(_, column) | Self::Money(column) => Arc::new(column.finish()),
             Self::Oid(column) => Arc::new(column.finish()),
             Self::Uuid(column) => Arc::new(column.finish()),
