@@ -89,8 +89,8 @@ def test_a_tiered_table_has_its_name_only_while_it_is_published(endpoint, db, sc
 
 
 def test_types_that_would_mislead_keep_an_iceberg_table_from_its_name(endpoint, db, schema, location):
-    db.execute("CREATE DOMAIN price AS money; CREATE TYPE line AS (n int, cost price); CREATE DOMAIN exact AS numeric(38, 2)")
-    misleading = {"cash": "money", "grid": "int[]", "total": "numeric", "wide": "numeric(39)", "nested": "line"}
+    db.execute("CREATE DOMAIN price AS money; CREATE TYPE item AS (n int, cost price); CREATE DOMAIN exact AS numeric(38, 2)")
+    misleading = {"cash": "money", "grid": "int[]", "total": "numeric", "wide": "numeric(39)", "nested": "item"}
     for name, kind in (misleading | {"plain": "exact", "embedding": "real[]"}).items():
         db.execute(f"CREATE TABLE {name} (v {kind}) USING iceberg")
     assert served(endpoint, schema) == {"plain", "embedding", *(f"{name}_cold" for name in misleading)}
