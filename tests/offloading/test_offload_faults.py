@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 def record_policy(db, bucket):
     """Leaves the work to a compactor that the test starts."""
-    db.execute("SELECT coldfront._set_offload_policy(%s, NULL, NULL, NULL, '8 kB', false)", [bucket])
+    db.execute("SELECT coldfront._set_offload_policy(%s, NULL, NULL, NULL, '8 kB', false, current_user::regrole)", [bucket])
     for _ in "named", "known":
         db.execute("SELECT coldfront._plan_lists('now')")
     db.execute("SELECT coldfront._write_lists()")

@@ -38,6 +38,7 @@ STAND_INS = {
     "metrics": ("_archiver_gauges", READ),
     "status": ("_status_gauges", READ),
     "marks": ("_note_run", READ),
+    "publishing": ("_due_locations", READ),
 }
 TABLES = ["written", "read", "maintained"]
 # The job "maintenance" first refreshes the rollups, and then runs the archiver.
@@ -94,6 +95,7 @@ def give_work(db: psycopg.Connection, maintenance: str) -> None:
         db.execute(f"CREATE TABLE public.{table} USING iceberg AS SELECT generate_series(1, 1000) AS id")
         db.execute(f"SELECT coldfront.drain('public.{table}')")
     db.execute("INSERT INTO public.written TABLE public.read")
+    db.execute("SELECT coldfront._wake_publisher()")
     for statement in MAINTENANCE[maintenance]:
         db.execute(statement)
 
@@ -150,6 +152,7 @@ def test_each_job_runs_despite_transaction_timeout(stack: Stack) -> None:
         try:
             for _ in range(2):
                 since = stack.pg.log.stat().st_size, standby.log.stat().st_size
+                db.execute("SELECT coldfront._wake_publisher()")
                 wait_until("each job", lambda since=since: started(stack.pg, since[0]) | started(standby, since[1]) >= JOBS)
         finally:
             standby.kill()

@@ -176,3 +176,9 @@ pub fn poll_socket(fd: RawFd, ready: Ready, timeout_ms: i32) -> bool {
     // SAFETY: the pointer refers to one `pollfd`.
     unsafe { libc::poll(&mut libc::pollfd { fd, events, revents: 0 }, 1, timeout_ms) > 0 }
 }
+
+/// Gives way, and serves interrupts, in a loop that does not wait.
+pub fn serve_or_give_way() {
+    yielding::before_wait(0);
+    serve();
+}

@@ -35,12 +35,6 @@ pub fn run<T>(to: To, work: impl FnOnce() -> T) -> Option<T> {
     CHECKED_AT.take().map(|_| result)
 }
 
-/// Gives way, and serves interrupts, in a loop that does not wait.
-pub fn serve() {
-    before_wait(0);
-    super::interrupts::serve();
-}
-
 /// Requests the cancellation if it is due, and returns how long the caller may wait. A negative time means no limit.
 pub(super) fn before_wait(timeout_ms: i64) -> i64 {
     let Some(checked_at) = CHECKED_AT.get() else { return timeout_ms };

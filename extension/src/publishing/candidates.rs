@@ -9,7 +9,7 @@ use pgrx::pg_sys;
 use roaring::RoaringTreemap;
 
 use super::state::Heap;
-use crate::pg::{handles::Rel, heap_pages, wal_reader, xact, yielding};
+use crate::pg::{handles::Rel, heap_pages, interrupts, wal_reader, xact};
 
 /// This much WAL is read without asking the map. Beyond it, a byte of WAL costs about as much as a byte of a page.
 const CHEAP_WAL_BYTES: u64 = 16 << 20;
@@ -18,7 +18,7 @@ const CHEAP_WAL_BYTES: u64 = 16 << 20;
 fn by_wal(tables: &[Rel<'_>], mut position: u64, end: u64) -> Option<Vec<RoaringTreemap>> {
     let mut found = vec![RoaringTreemap::new(); tables.len()];
     while position < end {
-        yielding::serve();
+        interrupts::serve_or_give_way();
         let changes = wal_reader::changed_blocks(tables, position, end.min(position + CHEAP_WAL_BYTES), usize::MAX)?;
         changes.blocks.into_iter().for_each(|(at, block)| _ = found[at].insert(block.into()));
         position = changes.read_to;

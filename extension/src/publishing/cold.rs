@@ -25,7 +25,7 @@ use crate::{
     fdw::Nested,
     pg::{
         handles::{Rel, Snapshot},
-        yielding,
+        interrupts,
     },
     table::{cold_reader::ColdReader, lake::Lake, scan::cold_scan::Request},
 };
@@ -68,7 +68,7 @@ impl<'a> Cold<'a> {
         while let Some(id) = scan.next()? {
             rows.insert(id);
             if id.is_multiple_of(CHUNK_ROWS as u64) {
-                yielding::serve();
+                interrupts::serve_or_give_way();
             }
         }
         scan.close();
@@ -174,7 +174,7 @@ impl<'a> Cold<'a> {
         let (mut scan, mut count) = (self.open(self.lake, &|number| projection.needs(number), nested), 0);
         let (mut ids, mut has_ended) = (Vec::with_capacity(CHUNK_ROWS), false);
         while !has_ended && (count == 0 || !output.is_full()) {
-            yielding::serve();
+            interrupts::serve_or_give_way();
             ids.clear();
             for _ in 0..CHUNK_ROWS {
                 match scan.next()? {

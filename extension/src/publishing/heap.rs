@@ -17,7 +17,7 @@ use crate::{
     pg::{
         handles::{OwnedSlot, Rel, SlotKind, Snapshot},
         heap_pages::{OFFSETS, PageReader},
-        xact, yielding,
+        interrupts, xact,
     },
 };
 
@@ -85,7 +85,7 @@ pub unsafe fn compare(
             unread_pages += 1;
             continue;
         }
-        yielding::serve();
+        interrupts::serve_or_give_way();
         let (start, was_exported) = (Instant::now(), !former.is_empty());
         let is_settled = reader.read(block as u32);
         let (mut former, mut last_xmin) = (former.iter().copied().peekable(), None);
