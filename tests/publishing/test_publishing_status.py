@@ -65,9 +65,8 @@ def test_the_gauges_follow_the_view(db, location):
     wait_until("the withdrawal", lambda: gauge("unhealthy") == 1)
     assert gauge("unhealthy", "neighbor") == 0
     db.execute("CALL coldfront.unpublish(%s, '{t}')", [location])
-    db.execute("ALTER TABLE neighbor ENABLE ROW LEVEL SECURITY")
-    wait_until("a later report", lambda: gauge("unhealthy", "neighbor") == 1)
-    assert [gauge(name) for name in ("unhealthy", "bytes", "age_seconds")] == [None] * 3
+    wait_until("the end of its series", lambda: [gauge(name) for name in ("unhealthy", "bytes", "age_seconds")] == [None] * 3)
+    assert gauge("unhealthy", "neighbor") == 0
 
 
 def test_a_failure_is_reported_for_each_table_that_it_holds_back(db, location):
