@@ -119,6 +119,10 @@ def bucket_and_key(url: str) -> dict[str, str]:
 
 def offload(db: psycopg.Connection, bucket: str | None, table: str | None = None, more: str = "", min_size: str = "8 kB") -> list[str]:
     """Returns the messages of the call."""
+    return messages_of(db, f"CALL coldfront.offload(%s, %s, min_size => %s{more and ', ' + more})", [bucket, table, min_size])
+
+
+def messages_of(db: psycopg.Connection, statement: str, parameters: list) -> list[str]:
     messages: list[str] = []
 
     def note(notice: psycopg.errors.Diagnostic) -> None:
@@ -126,7 +130,7 @@ def offload(db: psycopg.Connection, bucket: str | None, table: str | None = None
 
     db.add_notice_handler(note)
     try:
-        db.execute(f"CALL coldfront.offload(%s, %s, min_size => %s{more and ', ' + more})", [bucket, table, min_size])
+        db.execute(statement, parameters)
     finally:
         db.remove_notice_handler(note)
     return messages

@@ -8,7 +8,7 @@ from pathlib import Path
 import duckdb
 import psycopg
 from bare import Bare
-from buckets import Store, bucket_and_key
+from buckets import Store, bucket_and_key, messages_of
 from cloud import KEY, REGION, SECRET
 from pyiceberg.table import StaticTable
 from rest_endpoint import new_duckdb
@@ -16,17 +16,7 @@ from rest_endpoint import new_duckdb
 
 def publish(db: psycopg.Connection, location: str, tables: str | None = None, more: str = "") -> list[str]:
     """Returns the messages of the call, after its refresh. `tables` has names that are separated by commas."""
-    messages: list[str] = []
-
-    def note(notice: psycopg.errors.Diagnostic) -> None:
-        messages.append(notice.message_primary)
-
-    db.add_notice_handler(note)
-    try:
-        db.execute(f"CALL coldfront.publish(%s, %s{more and ', ' + more})", [location, tables and f"{{{tables}}}"])
-    finally:
-        db.remove_notice_handler(note)
-    return messages
+    return messages_of(db, f"CALL coldfront.publish(%s, %s{more and ', ' + more})", [location, tables and f"{{{tables}}}"])
 
 
 def new_directory(site: Bare, name: str = "lake") -> str:

@@ -223,6 +223,17 @@ CREATE OR REPLACE FUNCTION coldfront._offloaded_entries(p_table regclass) RETURN
      ORDER BY schema_name, table_name;
 $$;
 
+-- Vended credentials do not count, because they cover only the tables of their catalog.
+CREATE OR REPLACE FUNCTION coldfront._require_storage_secret(p_url text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM coldfront.storage_secret WHERE purpose = 'storage' AND NOT payload ? 'Vended') THEN
+        RAISE EXCEPTION 'coldfront: this database has no credentials for %', p_url
+            USING ERRCODE = '42704', HINT = 'Set them with coldfront.set_storage_secret().';
+    END IF;
+END
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._check_offload_policy(p coldfront.offload_policy) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -242,12 +253,8 @@ BEGIN
           AND NOT EXISTS (SELECT FROM pg_class WHERE oid = v_table AND relkind IN ('r', 'p') AND relpersistence = 'p')
           AND NOT EXISTS (SELECT FROM coldfront._offloaded_entries(v_table)) THEN
         RAISE EXCEPTION 'coldfront: % is not a table that can have cold rows', v_table USING ERRCODE = '42809';
-    ELSIF p.bucket IS NOT NULL
-          AND NOT EXISTS (SELECT FROM coldfront.storage_secret
-                           WHERE purpose = 'storage' AND NOT payload ? 'Vended') THEN
-        RAISE EXCEPTION 'coldfront: this database has no credentials for %', p.bucket
-            USING ERRCODE = '42704', HINT = 'Set them with coldfront.set_storage_secret().';
     END IF;
+    PERFORM coldfront._require_storage_secret(p.bucket) WHERE p.bucket IS NOT NULL;
     v_reason := min(coldfront._offload_obstacle(v)) FROM coldfront._offloaded_entries(v_table) AS v
                  WHERE v_table IS NOT NULL;
     IF v_reason IS NOT NULL THEN

@@ -50,13 +50,10 @@ CREATE OR REPLACE FUNCTION coldfront._check_new_location(p_caller oid, p_url tex
 DECLARE
     v_other text;
 BEGIN
+    PERFORM coldfront._require_storage_secret(p_url) WHERE p_url NOT LIKE '/%';
     IF p_url LIKE '/%' AND NOT pg_has_role(p_caller, 'pg_write_server_files', 'USAGE') THEN
         RAISE EXCEPTION 'coldfront: permission denied to publish in a directory'
             USING ERRCODE = '42501', HINT = 'This needs the privileges of pg_write_server_files.';
-    ELSIF p_url NOT LIKE '/%' AND NOT EXISTS (SELECT FROM coldfront.storage_secret
-                                               WHERE purpose = 'storage' AND NOT payload ? 'Vended') THEN
-        RAISE EXCEPTION 'coldfront: this database has no credentials for %', p_url
-            USING ERRCODE = '42704', HINT = 'Set them with coldfront.set_storage_secret().';
     ELSIF getdatabaseencoding() <> 'UTF8' THEN
         RAISE EXCEPTION 'coldfront: Iceberg tables require database encoding UTF8, not %', getdatabaseencoding()
             USING ERRCODE = '0A000';
