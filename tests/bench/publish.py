@@ -19,6 +19,7 @@ from pathlib import Path
 from bench import LOCAL, SCAN_ROWS, Bare, alternate, report, timed
 from published import location_of, new_directory
 from rest_endpoint import new_duckdb
+from rollups import address
 
 LOAD_SECONDS = int(os.environ.get("BENCH_LOAD_SECONDS", 180))
 COLUMNS = """id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, ts timestamptz NOT NULL, tenant integer, visitor uuid, path text,
@@ -37,10 +38,6 @@ def create(db, name: str) -> None:
     db.execute(f"CREATE TABLE {name} ({COLUMNS})")
     db.execute(INSERT.format(name, f"{300 * 86400 / SCAN_ROWS} seconds", SCAN_ROWS))
     db.execute(f"VACUUM ANALYZE {name}")
-
-
-def address(bare: Bare) -> str:
-    return f"postgres://{bare.pg.user}@127.0.0.1:{bare.pg.port}/{bare.pg.dbname}"
 
 
 def result(what: str, ours: float, against: str, other: float, goal: float | None) -> dict:

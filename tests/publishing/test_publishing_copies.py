@@ -15,7 +15,7 @@ import recovery
 from bare import Bare
 from conftest import SCRATCH
 from probe import describe, fails
-from published import assert_whole, index_of, new_directory, publish, read_with_duckdb
+from published import assert_whole, index_of, load, new_directory, publish, read_with_duckdb
 from stack import PG_HOME, Postgres, wait_until
 from warehouse import clone, findings, hide_move, started
 
@@ -301,8 +301,8 @@ def test_a_copy_of_the_database_publishes_nothing_until_it_takes_over(site, kind
         # After a failover, the call is made in each database.
         copy.execute("SELECT coldfront.take_over()")
         assert_refused(copy, site.location, "{t}")
-        assert site.shown() == before
-        publish(copy, site.location, "t", TAKE_OVER)
+        assert site.shown() == before and any(site.location in str(row) for row in copy.execute("SELECT * FROM coldfront.check()"))
+        publish(copy, site.location, more=TAKE_OVER)
         assert_refused(db, site.location)
         follow_remedies(db)
         assert_whole(copy, None, "t")
@@ -325,3 +325,49 @@ def test_an_earlier_index_of_its_own_does_not_stop_the_publisher(site):
         assert_refused(db, site.location)
         publish(db, site.location, more=TAKE_OVER)
         assert index_of(None, site.location)["refresh"] == 91
+
+
+@pytest.mark.parametrize("options", [[], ["--inserts"]], ids=["copy", "inserts"])
+def test_a_move_by_dump_keeps_the_choices_and_drop_database_warns(site, options):
+    with site.connect(dbname="postgres") as admin:
+        for statement in "DATABASE former", "DATABASE moved", "DATABASE unrelated", "ROLE app":
+            admin.execute(f"CREATE {statement}")
+        with site.connect(dbname="former", options="-csearch_path=public") as db:
+            db.execute(f"CREATE EXTENSION coldfront; CREATE TABLE t AS {ROWS}; CREATE TABLE passed AS {ROWS}")
+            publish(db, site.location, "t,passed", """every => '36 hours', types => '{"t.v": "omit", "t.n": "text"}'""")
+            db.execute("ALTER TABLE t RENAME v TO secret; ALTER TABLE passed OWNER TO app")
+            dump = site.pg.tool("pg_dump", "-d", db.info.dsn, *options).stdout
+        warnings = []
+        admin.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+        admin.execute("DROP DATABASE unrelated")
+        admin.execute("DROP DATABASE former")
+        assert warnings == ["coldfront: the tables that this database has published stay at their locations"]
+    with site.connect(dbname="moved", options="-csearch_path=public") as db:
+        site.pg.tool("psql", "-d", db.info.dsn, "-v", "ON_ERROR_STOP=1", input=dump)
+        shown = "SELECT relation, state, every = '36 hours' FROM coldfront.published_tables"
+        assert db.execute(shown).fetchall() == [("public.t", "inherited", True)]
+        db.execute("DELETE FROM t WHERE id > 1")
+        publish(db, site.location, more=TAKE_OVER)
+        assert load(None, f"{site.location}/public/t").scan().to_arrow().to_pylist() == [{"id": 1, "n": "1"}]
+        assert list(index_of(None, site.location)["tables"]) == ["public.t"]
+        # Any role may load that part of a dump, but only a superuser is believed.
+        (row,) = db.execute("SELECT (coldfront._dumped_locations() || '{\"url\": \"/elsewhere\"}')::text").fetchone()
+        db.execute("SET ROLE app")
+        db.execute("INSERT INTO coldfront.dumped_location VALUES (%s)", [row])
+        db.execute("RESET ROLE")
+        assert db.execute(shown).fetchall() == [("public.t", "ok", True)]
+
+
+def test_a_table_of_release_0_6_needs_a_take_over_which_a_dry_run_does_not_make(site):
+    former = Path(site.location, "public/t/publisher.json")
+    former.parent.mkdir(parents=True)
+    former.write_text("{}")
+    for directory in former.parents[0], former.parents[1], former.parents[2]:
+        directory.chmod(0o777)
+    with site.connect() as db:
+        db.execute(f"CREATE TABLE t AS {ROWS}")
+        assert_refused(db, site.location, "{t}")
+        publish(db, site.location, "t", f"{TAKE_OVER}, dry_run => true")
+        assert site.shown() == {former: b"{}"} and not db.execute("TABLE coldfront.published_tables").rowcount
+        publish(db, site.location, "t", TAKE_OVER)
+        assert_whole(db, None, "t")

@@ -201,7 +201,7 @@ BEGIN
         IF v_table.relname = 'dumped_rows' THEN
             v_has_rows := 'parts' IN (SELECT coldfront._dump_form(v, p_user) FROM coldfront.tiered_views AS v);
         ELSE
-            EXECUTE format('SELECT EXISTS (SELECT FROM %s %s)', v_table.oid::regclass, v_table.condition)
+            EXECUTE format('SELECT EXISTS (SELECT * FROM %s %s)', v_table.oid::regclass, v_table.condition)
                INTO v_has_rows;
         END IF;
         IF v_has_rows THEN

@@ -22,6 +22,11 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
       FROM coldfront.publish_location AS l, coldfront._why_not_publisher(l) AS reason
      WHERE reason IS NOT NULL AND NOT pg_is_in_recovery()
     UNION ALL
+    SELECT 'warning', format('the objects at %s have not been removed yet, because %s', url, failure ->> 'message'),
+           'They go by themselves once this server is known to be their publisher. '
+           || format('In a copy, run CALL coldfront.unpublish(%L, keep_objects => true).', url)
+      FROM coldfront.publish_location WHERE is_ended AND failure -> 'waits' = 'true' AND NOT pg_is_in_recovery()
+    UNION ALL
     SELECT 'warning',
            format('objects that no reader needs cannot be removed at %s%s: %s. Allow the storage credentials to delete '
                   'objects below this path only, and then refresh it%s', url,
@@ -33,7 +38,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
       FROM coldfront.publish_location AS l,
            LATERAL (SELECT EXISTS (SELECT FROM coldfront.publish_table AS t
                                     WHERE t.url = l.url AND coldfront._awaits_purge(t))) AS u (is_urgent),
-           coalesce(removal_error, CASE WHEN is_ended OR is_urgent AND failure ->> 'state' <> '55P03'
+           coalesce(removal_error, CASE WHEN (is_ended OR is_urgent AND failure ->> 'state' <> '55P03')
+                                             AND failure -> 'waits' IS DISTINCT FROM 'true'
                                         THEN failure ->> 'message' END) AS reason
      WHERE reason IS NOT NULL AND coldfront._is_own_location(l) AND NOT pg_is_in_recovery();
 $$;

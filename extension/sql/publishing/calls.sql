@@ -70,6 +70,22 @@ BEGIN
 END
 $$;
 
+-- Release 0.6.0 has no publication.json, and names its publisher beside each table. A copy that is updated first must
+-- not take those tables from its original.
+CREATE OR REPLACE FUNCTION coldfront._refuse_former_publisher(p_url text, p_tables bigint[]) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_new text[] := ARRAY(SELECT coldfront._published_directory(t) FROM coldfront.publish_table AS t
+                           WHERE id = ANY (p_tables) AND NOT has_directory AND NOT is_offloaded);
+BEGIN
+    IF v_new <> '{}' AND coldfront._ask_location(p_url, jsonb_build_object('action', 'survey', 'directories', v_new))
+                         @? '$.objects[*].name ? (@ like_regex "/publisher[.]json$")' THEN
+        RAISE EXCEPTION 'coldfront: cannot publish at %, because another server has published there', p_url
+            USING ERRCODE = '55000', HINT = coldfront._take_over_advice(p_url);
+    END IF;
+END
+$$;
+
 -- Returns the request for _is_answered(). p_tables are the ones that the caller is told about.
 CREATE OR REPLACE FUNCTION coldfront._request_refresh(p_url text, p_tables bigint[]) RETURNS jsonb
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -132,6 +148,7 @@ BEGIN
      WHERE url = v_url;
     v_tables := ARRAY(SELECT coldfront._add_published_table(p_caller, v_url, t, p_ignores_policies)
                         FROM unnest(p_tables) AS t);
+    PERFORM coldfront._refuse_former_publisher(v_url, v_tables) WHERE NOT p_takes_over;
     v_tables := v_tables || ARRAY(SELECT coldfront._choose_types(p_caller, v_url, coalesce(p_types, '{}')));
     UPDATE coldfront.publish_table SET every = p_every WHERE url = v_url AND p_every IS NOT NULL;
     IF p_is_dry_run THEN

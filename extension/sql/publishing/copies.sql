@@ -1,6 +1,6 @@
 -- Decides whether this database may publish at a location. See docs/internals/copies.md.
 --
--- Every copy but a dump inherits the locations, and publishing there would replace what the original's readers see.
+-- Every copy inherits the locations, and publishing there would replace what the original's readers see.
 -- Only the database that has named a location publishes there, on that server or on a successor.
 --
 -- The functions with SECURITY DEFINER serve administrators, who have no privileges on the state.

@@ -130,11 +130,13 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._remove_expired_objects(p coldfront.publish_location) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_names text[] := ARRAY(SELECT name FROM coldfront._expired_objects(p.url));
-    -- Those of withdrawn tables that still lead to a snapshot.
-    v_hints text[] := ARRAY(SELECT name FROM coldfront._expired_objects(p.url)
-                             WHERE name LIKE '%/version-hint.text' AND bytes IS DISTINCT FROM 0);
+    v_names text[];
+    v_hints text[];
 BEGIN
+    -- The hints are those of withdrawn tables that still lead to a snapshot.
+    SELECT coalesce(array_agg(name), '{}'),
+           coalesce(array_agg(name) FILTER (WHERE name LIKE '%/version-hint.text' AND bytes IS DISTINCT FROM 0), '{}')
+      INTO v_names, v_hints FROM coldfront._expired_objects(p.url);
     -- A key that cannot delete would otherwise be refused for each object in each refresh.
     IF v_names <> '{}' AND v_hints = '{}' AND p.taken = p.answered
        AND now() - p.removal_at BETWEEN '0' AND '1 hour' THEN

@@ -20,6 +20,12 @@ CREATE OR REPLACE FUNCTION coldfront._due_locations() RETURNS SETOF text
      ORDER BY ended_at NULLS FIRST;
 $$;
 
+-- Whether DROP DATABASE would leave published tables that nothing refreshes.
+CREATE OR REPLACE FUNCTION coldfront._is_publisher() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.publish_location AS l WHERE NOT is_ended AND coldfront._is_own_location(l));
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._next_refresh_ms() RETURNS bigint
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT ceil(1000 * extract(epoch FROM min(coldfront._until_refresh(l))))::bigint

@@ -1,5 +1,5 @@
 -- The state of published tables. See docs/internals/publishing.md. It says what a location must have, and is never read
--- back from there. Dumps omit it, because its row IDs and WAL positions mean nothing in another cluster.
+-- back from there. Dumps omit most of it, as its row IDs and WAL positions mean nothing in another cluster.
 --
 -- Only the worker and the procedures change these tables, and only under coldfront._lock_location().
 
@@ -129,6 +129,13 @@ CREATE TABLE IF NOT EXISTS coldfront.publish_object (
     PRIMARY KEY (table_id, name)
 ) USING heap;
 COMMENT ON TABLE coldfront.publish_object IS 'The objects of the published tables';
+
+CREATE TABLE IF NOT EXISTS coldfront.dumped_location (location jsonb) USING heap;
+COMMENT ON TABLE coldfront.dumped_location IS 'Carries the locations of published tables in dumps; always empty';
+SELECT pg_catalog.pg_extension_config_dump('coldfront.dumped_location',
+                                           'WHERE false UNION ALL SELECT coldfront._dumped_locations()');
+-- The owner of the tables must be able to restore a dump. See publishing/dumped.sql.
+GRANT INSERT ON coldfront.dumped_location TO PUBLIC;
 
 -- pg_stats would show errors and bounds, which can quote rows. See extension/src/hooks/permissions.rs.
 ALTER TABLE coldfront.publish_location ALTER failure SET STATISTICS 0;

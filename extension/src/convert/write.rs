@@ -109,6 +109,7 @@ impl Column {
     ///
     /// # Safety
     /// Unless `null`, `datum` is a valid value of the column's PostgreSQL type.
+    #[inline]
     pub unsafe fn append(&mut self, datum: Datum, null: bool) -> Result<usize> {
         if null {
             self.append_null();

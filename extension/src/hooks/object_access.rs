@@ -12,6 +12,7 @@ use crate::{
     },
     delta::bulk,
     pg::{compiled, deadline::calls, gate, held_names, inval, session_locks, simplified, switch, user_code},
+    publishing::publishers,
     rollup,
 };
 
@@ -42,6 +43,8 @@ unsafe extern "C-unwind" fn object_access(
         } else if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::ExtensionRelationId {
             // The extension's own row goes after all of its relations.
             inval::note_change();
+        } else if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::DatabaseRelationId {
+            publishers::before_drop(object);
         } else if access == pg_sys::ObjectAccessType::OAT_NAMESPACE_SEARCH {
             let search = argument.cast::<pg_sys::ObjectAccessNamespaceSearch>();
             // The schema of a qualified name is checked with the flag set.

@@ -12,6 +12,7 @@
 //! | Comparing cold files | [`cold`] |
 //! | The published columns, and their types | [`definition`]; [`shape`] |
 //! | Converting rows, and sending them to the engine | [`values`]; [`output`] |
+//! | Warning when a database with published tables is dropped | [`publishers`] |
 
 mod candidates;
 mod cold;
@@ -19,6 +20,7 @@ pub mod definition;
 mod heap;
 pub mod location;
 mod output;
+pub mod publishers;
 mod shape;
 mod state;
 pub mod step;

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use arrow_array::RecordBatch;
 use coldfront_core::{
+    allocator,
     files::Step,
     frame::{BATCH_TARGET_BYTES, FRAME_MAX_BYTES},
     publishing::{self, Action, Written, files::Content, rows::Bitmap},
@@ -20,6 +21,7 @@ use super::{
     values::{Findings, Unfit, Values},
 };
 use crate::{
+    convert::KEPT_BUFFER_BYTES,
     deparse::table_rows,
     engine::{file_job, row_batches::RowBatches},
     error::{Error, OrRaise, Result},
@@ -37,8 +39,10 @@ use crate::{
 
 /// Once a numeric needs another scale, the rows are useless. This many more are read, in case they need a larger one still.
 const SAMPLED_ROWS: u64 = 100_000;
+/// Such a batch fits into the buffer of the socket, so the export goes on while the engine reads it.
+const BATCH_BYTES: usize = 96 << 10;
 /// The engine is asked for errors after this many batches.
-const CHECKED_BATCHES: u32 = 32;
+const CHECKED_BATCHES: u32 = 512;
 const TOO_LARGE: Unfit = Unfit { sqlstate: sqlstate::PROGRAM_LIMIT, what: "a value that is too large", types: "" };
 /// An error shows this many characters of each value of a row's key.
 const SHOWN_CHARS: usize = 64;
@@ -172,6 +176,7 @@ impl<'a> Output<'a> {
         clock: Clock,
         has_expressions: bool,
     ) -> Self {
+        allocator::keep_buffers(KEPT_BUFFER_BYTES);
         let values: Vec<_> = columns.iter().map(|column| Values::new(&column.shape)).collect();
         let memory = (has_expressions || values.iter().any(Values::allocates)).then(RowMemory::new);
         Self {
@@ -234,7 +239,7 @@ impl<'a> Output<'a> {
         }
         self.rows += 1;
         self.batch_bytes += found.bytes;
-        if self.batch_bytes >= BATCH_TARGET_BYTES { self.send() } else { Ok(()) }
+        if self.batch_bytes >= BATCH_BYTES { self.send() } else { Ok(()) }
     }
 
     /// Says where the rows since the last call came from.

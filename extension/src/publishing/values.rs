@@ -92,18 +92,28 @@ impl Values {
     ///
     /// # Safety
     /// The value has the type for which the shape was made.
-    #[inline]
+    #[inline(always)]
     pub unsafe fn append(&mut self, value: Option<Datum>, found: &mut Findings) -> Result<(), Unfit> {
-        found.bytes += size_of::<u64>();
+        // SAFETY: the condition is the same.
+        let Self::Scalar(ty, column) = self else { return unsafe { self.append_other(value, found) } };
+        let nearest = value.and_then(|value| nearest_time(*ty, value));
+        found.is_adjusted |= nearest.is_some();
+        // SAFETY: the column was made for the type of the shape.
+        let appended = unsafe { column.append(nearest.or(value).unwrap_or(Datum::null()), value.is_none()) };
+        found.bytes += appended.map_err(|_| unfit_scalar(*ty))?;
+        Ok(())
+    }
+
+    /// These kinds are apart because they recurse, which would keep the frequent one from being inlined.
+    ///
+    /// # Safety
+    /// As for [`Self::append`].
+    unsafe fn append_other(&mut self, value: Option<Datum>, found: &mut Findings) -> Result<(), Unfit> {
+        found.bytes += size_of::<i128>();
         // SAFETY: each arm reads the value as the type that its shape stands for.
         unsafe {
             match self {
-                Self::Scalar(ty, column) => {
-                    let nearest = value.and_then(|value| nearest_time(*ty, value));
-                    found.is_adjusted |= nearest.is_some();
-                    let appended = column.append(nearest.or(value).unwrap_or(Datum::null()), value.is_none());
-                    found.bytes += appended.map_err(|_| unfit_scalar(*ty))?;
-                }
+                Self::Scalar(..) => unreachable!("the caller handles scalars"),
                 Self::Label(ty, labels, column) => {
                     let label =
                         value.map(|it| &*labels.entry(it.value() as u32).or_insert_with(|| io::output(it, *ty)));

@@ -11,7 +11,7 @@ use std::{
 use pgrx::{PGRXSharedMemory, PgAtomic, Spi, pg_sys::Oid};
 
 use super::attempt::Steps;
-use crate::{catalog::installation, delta::shmem, gucs::maintenance::naptime, pg::process};
+use crate::{catalog::installation, delta::shmem, gucs::maintenance::naptime, pg::process, publishing::publishers};
 
 /// Work that has given way, or has found no worker slot, is repeated after this time.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
@@ -31,6 +31,7 @@ static MAILBOX: PgAtomic<Mailbox> = unsafe { PgAtomic::new(c"coldfront publishin
 #[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
 pub fn init() {
     pgrx::pg_shmem_init!(MAILBOX = Mailbox([const { AtomicU64::new(0) }; 64]));
+    publishers::init();
 }
 
 /// Asks for a worker in this database after a delay, or with `None` says that it needs none. If the message is lost, a database
@@ -62,6 +63,13 @@ pub fn run(steps: Steps) {
         }),
         false => Ok(Vec::new()),
     };
+    let is_publisher = || match installation::is_current() {
+        true => Spi::connect(|client| client.select("SELECT coldfront._is_publisher()", None, &[])?.first().get_one()),
+        false => Ok(None),
+    };
+    if let Some(found) = steps.attempt("look for published tables", is_publisher) {
+        publishers::note(found == Some(true));
+    }
     let mut has_given_way = false;
     for url in steps.attempt("look for published tables", due).unwrap_or_default() {
         has_given_way |= refresh(steps, &url).is_none();

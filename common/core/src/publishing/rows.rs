@@ -81,7 +81,9 @@ impl Order {
                 self.0.push((source.to_owned(), Bitmap::default()));
             }
             let (_, run) = self.0.last_mut().expect("there is a run");
-            run.0.append(ascending.iter().copied()).expect("the IDs ascend");
+            for adjacent in ascending.chunk_by(|one, next| one + 1 == *next) {
+                run.0.insert_range(adjacent[0]..=adjacent[adjacent.len() - 1]);
+            }
         }
     }
 

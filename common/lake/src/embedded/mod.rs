@@ -25,7 +25,6 @@ pub use layout::is_short_name;
 pub use lineage::file_name;
 pub use next::{Next, Written, version};
 pub use owner::MARKS;
-pub use rewrite::Rewriter;
 
 pub type Result<T> = std::result::Result<T, Error>;
 

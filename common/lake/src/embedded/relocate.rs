@@ -45,9 +45,7 @@ impl Files {
         }
         let table = if is_renamed { directory.to_owned() } else { format!("{}/{relative}", self.root) };
         self.make_table(&table)?;
-        let resolve = |path: &str| self.resolve(path);
-        let mut store = |path: String, content: &[u8]| self.replace(&path, content).map(|()| path);
-        let mut rewriter = Rewriter::new(self, &table, directory, &resolve, &mut store);
+        let mut rewriter = Rewriter::new(self, &table, directory);
         let current = metadata["current-snapshot-id"].clone();
         for snapshot in items(&mut metadata, "snapshots") {
             let list = snapshot["manifest-list"].as_str().ok_or_else(|| damaged(&source))?.to_owned();

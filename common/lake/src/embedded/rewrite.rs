@@ -15,17 +15,11 @@ use crate::manifest::field;
 /// The content type of a position delete file.
 const POSITION_DELETES: i64 = 1;
 
-/// Writes a copy, and returns its path. That may differ from the proposed one, but must end in the same name.
-pub type Store<'a> = &'a mut dyn FnMut(String, &[u8]) -> Result<String>;
-
 pub struct Rewriter<'a> {
     files: &'a Files,
     /// The table's location, and the directory of its metadata files.
     table: &'a str,
     metadata: &'a str,
-    /// Gives the new path of a file.
-    new_path: &'a dyn Fn(&str) -> String,
-    store: Store<'a>,
     /// The copy of each file that was rewritten, by the old path.
     pub copies: HashMap<String, Rewritten>,
 }
@@ -39,14 +33,8 @@ pub struct Rewritten {
 }
 
 impl<'a> Rewriter<'a> {
-    pub fn new(
-        files: &'a Files,
-        table: &'a str,
-        metadata: &'a str,
-        new_path: &'a dyn Fn(&str) -> String,
-        store: Store<'a>,
-    ) -> Self {
-        Self { files, table, metadata, new_path, store, copies: HashMap::new() }
+    pub fn new(files: &'a Files, table: &'a str, metadata: &'a str) -> Self {
+        Self { files, table, metadata, copies: HashMap::new() }
     }
 
     /// Returns the path of the copy.
@@ -73,12 +61,12 @@ impl<'a> Rewriter<'a> {
     }
 
     fn entry(&mut self, entry: &mut Record, file: String) -> Result<()> {
-        let new_path = (self.new_path)(&file);
+        let new_path = self.files.resolve(&file);
         if new_path == file {
             return Ok(());
         }
         if let Some(referenced) = entry.text(field::REFERENCED_DATA_FILE) {
-            entry.set_text(field::REFERENCED_DATA_FILE, &(self.new_path)(&referenced));
+            entry.set_text(field::REFERENCED_DATA_FILE, &self.files.resolve(&referenced));
         }
         let is_live = entry.long(field::STATUS) != Some(DELETED);
         // A deletion vector, which has an offset, is tied to its data file by the manifest alone.
@@ -107,7 +95,7 @@ impl<'a> Rewriter<'a> {
         let content = self.files.read(&self.files.resolve(path))?;
         let mut deleted: BTreeMap<String, RoaringTreemap> = BTreeMap::new();
         for (file, rows) in positions::decode(path, content.into()).map_err(|_| damaged(path))? {
-            *deleted.entry((self.new_path)(&file)).or_default() |= rows;
+            *deleted.entry(self.files.resolve(&file)).or_default() |= rows;
         }
         let sorted: Vec<_> = deleted.iter().map(|(file, rows)| (file.as_str(), rows)).collect();
         let content = positions::encode(&new_path, &sorted).map_err(|_| damaged(path))?;
@@ -132,7 +120,8 @@ impl<'a> Rewriter<'a> {
         content: &[u8],
         bounds: Option<(String, String)>,
     ) -> Result<Rewritten> {
-        let copy = Rewritten { path: (self.store)(path, content)?, bytes: content.len() as i64, bounds };
+        self.files.replace(&path, content)?;
+        let copy = Rewritten { path, bytes: content.len() as i64, bounds };
         self.copies.insert(old.to_owned(), copy.clone());
         Ok(copy)
     }
