@@ -276,6 +276,7 @@ def test_a_location_that_is_gone_does_not_stop_the_others_after_a_reboot(site):
     other = new_directory(site, "other")
     with site.connect() as db:
         publish(db, other, "t", HOURLY)
+        await_marks(db)
     site.pg.stop()
     Path(site.location).rename(new_directory(site, "former"))
     Path(site.location).touch()

@@ -119,13 +119,27 @@ def test_without_the_wal_the_visibility_map_finds_the_changes(db, place):
     publish(db, place, "t", RARELY)
     lose_wal(db)
     assert pages_read(db, place) == 1
-    for statement in "UPDATE t SET n = 0 WHERE id = 7", "DELETE FROM t WHERE id = 9 OR id > 19000":
+    for statement in "UPDATE t SET n = 0 WHERE id = 7", "DELETE FROM t WHERE id IN (7, 9) OR id > 15000":
         db.execute(statement)
         db.execute("VACUUM FREEZE t")
         lose_wal(db)
         assert pages_read(db, place) > 100
         assert_whole(db, None, "t")
     assert added_rows(db) == [20_000, 1, 0]
+
+
+@pytest.mark.parametrize("change", ["never vacuumed", "unlogged", "rewritten"])
+def test_changes_that_neither_the_wal_nor_a_newer_map_page_shows(db, place, change):
+    create(db)
+    db.execute(f"ALTER TABLE t SET (autovacuum_enabled = off), SET {'UN' * (change == 'unlogged')}LOGGED")
+    publish(db, place, "t", RARELY)
+    db.execute("UPDATE t SET n = 0 WHERE id = 7; DELETE FROM t WHERE id = 9")
+    if change == "never vacuumed":
+        lose_wal(db)
+    elif change == "rewritten":
+        db.execute("VACUUM FULL t")
+    publish(db, place)
+    assert_whole(db, None, "t")
 
 
 def test_only_new_rows_are_written(site, db, place):
