@@ -308,3 +308,24 @@ def test_a_day_of_updates_writes_little_to_the_bucket(site, store):
         site.wait_days(0.01)
         assert differences(db, "facts") == []
     assert 1 <= len(store.writes()) <= 10, [request.path for request in store.writes()]
+
+
+@pytest.mark.slow
+def test_a_retention_policy_may_protect_the_records_of_recent_runs(site):
+    def protect(request):
+        is_removal = request.method == "DELETE" or "delete" in request.query
+        return store_error(403, "AccessDenied") if is_removal and b"/servers/" in request.path.encode() + request.body else None
+
+    def records():
+        return {item["Key"] for item in site.store.cloud.s3.list_objects_v2(Bucket=site.bucket.split("/")[2])["Contents"] if "/servers/" in item["Key"]}
+
+    given_up = site.used()
+    site.rewrite()
+    with site.store.failing(protect):
+        for _ in range(2):
+            site.wait_days(20)
+            done = site.expire()
+    protected = records()
+    assert "stay until a later run" in done.stderr and not given_up & site.objects()
+    site.expire()
+    assert protected - records()

@@ -56,7 +56,9 @@ def test_write_all_data_does_not_cover_internal_tables(bare):
         for table, column in internal:
             for statement in ("DELETE FROM {}", "UPDATE {} SET {} = DEFAULT", "INSERT INTO {} DEFAULT VALUES", "COPY {} FROM STDIN"):
                 # Everyone may begin to restore grants, and a trigger rejects those on the tables of others.
-                if (table, statement[:4]) != ("coldfront.time_travel_grant", "COPY"):
+                # Another ignores the locations of published tables, unless a superuser restores them.
+                is_restore = table == "coldfront.dumped_location" and statement.startswith(("INSERT", "COPY"))
+                if (table, statement[:4]) != ("coldfront.time_travel_grant", "COPY") and not is_restore:
                     fails(db, statement.format(table, column), DENIED)
 
 

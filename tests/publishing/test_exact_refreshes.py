@@ -168,3 +168,20 @@ def test_transaction_ids_wrap_around():
         replace_row(3)
         skip_to(site, refreshed + EPOCH + 1000)
         refresh_and_compare(db, place, "t")
+
+
+@pytest.mark.slow
+def test_a_load_that_bypasses_the_wal_arrives():
+    """With these settings, the rows of a table that their transaction has created or truncated are not logged, nor are hint bits."""
+    site = Bare(SCRATCH / f"publish-minimal-{os.getpid()}", wal_level="minimal", max_wal_senders="0", wal_skip_threshold="0")
+    with site:
+        site.pg.stop()
+        site.pg.tool("pg_checksums", "--disable", "-D", str(site.pg.data), check=False)
+        site.pg.start()
+        with site.connect() as db:
+            place, rows = new_directory(site), "SELECT i AS id, {} AS n, 'v' AS v FROM generate_series(1, 2000) AS i"
+            db.execute(f"CREATE TABLE t AS {rows.format(0)}")
+            publish(db, place, "t", RARELY)
+            for statement in f"TRUNCATE t; INSERT INTO t {rows.format(1)}", "VACUUM FREEZE t", "DELETE FROM t WHERE id % 9 = 0", "VACUUM t":
+                db.execute(statement)
+                refresh_and_compare(db, place, "t")

@@ -334,10 +334,18 @@ def test_a_move_by_dump_keeps_the_choices_and_drop_database_warns(site, options)
         for statement in "DATABASE former", "DATABASE moved", "DATABASE unrelated", "ROLE app":
             admin.execute(f"CREATE {statement}")
         with site.connect(dbname="former", options="-csearch_path=public") as db:
-            db.execute(f"CREATE EXTENSION coldfront; CREATE TABLE t AS {ROWS}; CREATE TABLE passed AS {ROWS}")
-            publish(db, site.location, "t,passed", """every => '36 hours', types => '{"t.v": "omit", "t.n": "text"}'""")
-            db.execute("ALTER TABLE t RENAME v TO secret; ALTER TABLE passed OWNER TO app")
-            dump = site.pg.tool("pg_dump", "-d", db.info.dsn, *options).stdout
+            db.execute(f"CREATE EXTENSION coldfront; CREATE TABLE t AS {ROWS}; CREATE TABLE passed AS {ROWS}; CREATE TABLE renamed AS {ROWS}")
+            # pg_dump creates this view after the primary key, and so after the rows.
+            db.execute("ALTER TABLE t ADD PRIMARY KEY (id); CREATE MATERIALIZED VIEW u AS SELECT id, n FROM t GROUP BY id")
+            publish(db, site.location, "t,u,passed,renamed", """every => '36 hours', types => '{"t.v": "omit", "t.n": "text", "u.n": "omit"}'""")
+            db.execute("ALTER TABLE renamed RENAME TO elsewhere")
+            publish(db, site.location)
+            db.execute("ALTER TABLE t RENAME v TO secret; ALTER TABLE t RENAME n TO m; ALTER TABLE passed OWNER TO app")
+            # A role that may read each table of the extension, but not the locations, still gets the rest.
+            db.execute("GRANT SELECT ON ALL TABLES IN SCHEMA public TO app; GRANT SELECT ON coldfront.dumped_location TO app")
+            assert site.location not in site.pg.tool("pg_dump", "-d", db.info.dsn, "--role=app").stdout
+            db.execute("REVOKE ALL ON coldfront.dumped_location FROM app")
+            dump = site.pg.tool("pg_dump", "-d", db.info.dsn, "--role=pg_read_all_data", *options).stdout
         warnings = []
         admin.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
         admin.execute("DROP DATABASE unrelated")
@@ -346,17 +354,19 @@ def test_a_move_by_dump_keeps_the_choices_and_drop_database_warns(site, options)
     with site.connect(dbname="moved", options="-csearch_path=public") as db:
         site.pg.tool("psql", "-d", db.info.dsn, "-v", "ON_ERROR_STOP=1", input=dump)
         shown = "SELECT relation, state, every = '36 hours' FROM coldfront.published_tables"
-        assert db.execute(shown).fetchall() == [("public.t", "inherited", True)]
-        db.execute("DELETE FROM t WHERE id > 1")
+        assert db.execute(shown).fetchall() == [("public.t", "inherited", True), ("public.u", "inherited", True)]
+        db.execute("DELETE FROM t WHERE id > 1; ALTER TABLE t RENAME secret TO hidden; ALTER MATERIALIZED VIEW u RENAME n TO hidden")
         publish(db, site.location, more=TAKE_OVER)
-        assert load(None, f"{site.location}/public/t").scan().to_arrow().to_pylist() == [{"id": 1, "n": "1"}]
-        assert list(index_of(None, site.location)["tables"]) == ["public.t"]
+        assert load(None, f"{site.location}/public/t").scan().to_arrow().to_pylist() == [{"id": 1, "m": "1"}]
+        assert load(None, f"{site.location}/public/u").schema().column_names == ["id"]
+        assert list(index_of(None, site.location)["tables"]) == ["public.t", "public.u"]
+        assert {path.parts[-3] for path in site.shown() if path.parent != Path(site.location)} == {"t", "u"}
         # Any role may load that part of a dump, but only a superuser is believed.
         (row,) = db.execute("SELECT (coldfront._dumped_locations() || '{\"url\": \"/elsewhere\"}')::text").fetchone()
         db.execute("SET ROLE app")
         db.execute("INSERT INTO coldfront.dumped_location VALUES (%s)", [row])
         db.execute("RESET ROLE")
-        assert db.execute(shown).fetchall() == [("public.t", "ok", True)]
+        assert db.execute(shown).fetchall() == [("public.t", "ok", True), ("public.u", "ok", True)]
 
 
 def test_a_table_of_release_0_6_needs_a_take_over_which_a_dry_run_does_not_make(site):

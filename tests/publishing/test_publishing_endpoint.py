@@ -91,6 +91,7 @@ def test_a_tiered_table_has_its_name_only_while_it_is_published(endpoint, db, sc
 def test_types_that_would_mislead_keep_an_iceberg_table_from_its_name(endpoint, db, schema, location):
     db.execute("CREATE DOMAIN price AS money; CREATE TYPE item AS (n int, cost price); CREATE DOMAIN exact AS numeric(38, 2)")
     misleading = {"cash": "money", "grid": "int[]", "total": "numeric", "wide": "numeric(39)", "nested": "item"}
+    misleading |= {"round": "numeric(9,-2)", "tiny": "numeric(3,5)"}
     for name, kind in (misleading | {"plain": "exact", "embedding": "real[]"}).items():
         db.execute(f"CREATE TABLE {name} (v {kind}) USING iceberg")
     assert served(endpoint, schema) == {"plain", "embedding", *(f"{name}_cold" for name in misleading)}

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
+import uuid
 from collections.abc import Iterator
 
 import lake
@@ -15,7 +17,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import create, fails
 from stack import Stack
-from warehouse import files, maintain, sql_catalog
+from warehouse import files, maintain, metadata_file, sql_catalog
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
@@ -131,3 +133,24 @@ def test_a_long_history_and_a_dropped_table_move_too(bare: Bare) -> None:
         assert db.execute(snapshots).fetchall() == before and len(before) >= 140
         db.execute("SELECT coldfront.undrop_table('public', 'dropped')")
         assert db.execute("TABLE dropped").fetchall() == [(0,)]
+
+
+def test_other_engines_apply_the_deletion_vectors_of_a_moved_table(bare: Bare) -> None:
+    old, new = bare.pg.dir / "old", bare.pg.dir / "new"
+    with bare.connect() as db:
+        switch(db, old)
+        db.execute("CREATE TABLE t USING iceberg AS SELECT generate_series(1, 1000) AS id")
+        db.execute("SELECT coldfront.drain('t')")
+        original = metadata_file(db, "t")
+        upgraded = original.with_name(f"9-{uuid.uuid4()}.metadata.json")
+        upgraded.write_text(json.dumps(json.loads(original.read_text()) | {"format-version": 3, "next-row-id": 0}))
+        db.execute("UPDATE coldfront_catalog.iceberg_tables SET metadata_location = %s", [str(upgraded)])
+        for last in 50, 100:
+            db.execute("DELETE FROM t WHERE id <= %s", [last])
+            db.execute("SELECT coldfront.drain('t')")
+        old.rename(new)
+        switch(db, new)
+        db.execute(RELOCATE, [str(old)])
+        assert list(new.rglob("*.puffin")) and db.execute("SELECT count(*) FROM t").fetchone() == (900,)
+    with sql_catalog(bare.pg) as catalog:
+        assert catalog.load_table("public.t").scan().to_arrow().num_rows == 900

@@ -32,11 +32,12 @@ pub fn has_own_name(url: &str) -> bool {
     let name = url.rsplit('/').next().unwrap_or_default();
     let is_random = |id: &str| Uuid::try_parse(id).is_ok_and(|id| id.get_version() == Some(Version::Random));
     // A relocation names its copies by a hash, and leaves those of the one before it behind.
-    let relocated = name.strip_suffix("-m0.avro").or_else(|| name.strip_suffix("-deletes.parquet"));
+    let relocated = ["-m0.avro", "-deletes.parquet", "-deletes.puffin"].iter().find_map(|end| name.strip_suffix(end));
     name.ends_with(".metadata.json")
         || relocated.is_some_and(|hash| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
         || name.ends_with(".avro") && (name.starts_with("snap-") || name.starts_with("history-"))
-        || name.get(..36).is_some_and(is_random) && (name.ends_with(".parquet") || name.ends_with(".avro"))
+        || name.get(..36).is_some_and(is_random)
+            && [".parquet", ".avro", "-deletes.puffin"].iter().any(|end| name.ends_with(end))
 }
 
 /// Returns the files below the table's location that are at least this old, except those of other tables.
@@ -181,14 +182,27 @@ mod tests {
     #[test]
     fn the_data_files_of_other_engines_are_told_by_their_names() {
         let id = Uuid::new_v4();
-        for own in ["{}.parquet", "{}-deletes.parquet", "{}-m0.avro", "snap-1-0-{}.avro", "00003-{}.metadata.json"] {
+        for own in [
+            "{}.parquet",
+            "{}-deletes.parquet",
+            "{}-deletes.puffin",
+            "{}-m0.avro",
+            "snap-1-0-{}.avro",
+            "00003-{}.metadata.json",
+        ] {
             assert!(has_own_name(&format!("s3://b/t/{}", own.replace("{}", &id.to_string()))), "{own}");
         }
-        for other in ["00000-0-{}-00001.parquet", "00000-0-{}.avro", "20260101_000000_00001_abcde-{}.parquet", "{}.orc"]
-        {
+        for other in [
+            "00000-0-{}-00001.parquet",
+            "00000-0-{}.avro",
+            "20260101_000000_00001_abcde-{}.parquet",
+            "{}.orc",
+            "00000-1-{}-00001-deletes.puffin",
+        ] {
             assert!(!has_own_name(&format!("s3://b/t/{}", other.replace("{}", &id.to_string()))), "{other}");
         }
         assert!(has_own_name("s3://b/t/data/01912345-6789-4abc-8def-0123456789ab-cf0123456789ab.parquet"));
+        assert!(has_own_name("/w/t/0e82da6e3a4a1b641a650b9914260e1a-deletes.puffin"));
         assert!(has_own_name("/w/t/0e82da6e3a4a1b641a650b9914260e1a-m0.avro"));
         assert!(!has_own_name("s3://b/t/data/01912345-6789-7abc-8def-0123456789ab.parquet"));
     }

@@ -311,8 +311,16 @@ async fn expire(
         unnamed.clear();
     }
     // A dismissal must outlast the lists before it, or its server would seem to be silent. The order of the keys ensures that.
-    for key in obsolete.iter().map(|entry| &entry.key).chain(&unnamed).filter(|_| statement.doubt.is_none()) {
-        bucket.stores.remove_all(&[bucket.url_of(key)]).await?;
+    let records = obsolete.iter().map(|entry| (&*entry.server, &entry.key)).chain(unnamed.iter().map(|key| ("", key)));
+    let mut held = None;
+    for (server, key) in records.filter(|_| statement.doubt.is_none()) {
+        // A retention policy of the bucket protects the records of recent runs, which do no harm meanwhile.
+        if held != Some(server)
+            && let Err(error) = bucket.stores.remove_all(&[bucket.url_of(key)]).await
+        {
+            tracing::warn!(bucket = url, %error, "some outdated records stay until a later run can remove them");
+            held = Some(server);
+        }
     }
     output::line(format_args!("{url}: removed {} objects with {size}; {rest}", urls.len()));
     explain_waiting(statement);

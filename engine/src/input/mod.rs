@@ -26,6 +26,8 @@ pub use session::SessionInputs;
 
 /// The queue size at which a streamed input applies backpressure.
 const QUEUE_BYTES: usize = 4 * 1024 * 1024;
+/// The writer of Parquet takes no rows while it encodes a row group. With this size, the client goes on meanwhile.
+const DEEP_QUEUE_BYTES: usize = 24 * 1024 * 1024;
 /// The hard limit of the queue, which is reached only if the statement makes no progress.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How long a full queue blocks before it accepts one more batch, so that a `Cancel` behind the batches in the socket
@@ -81,7 +83,7 @@ enum Progress {
 }
 
 enum Content {
-    Streamed { queue: VecDeque<(Found, usize)>, bytes: usize, taken: bool },
+    Streamed { queue: VecDeque<(Found, usize)>, bytes: usize, room: usize, taken: bool },
     Spooled { parts: Vec<Part>, bytes: usize, file: Option<Arc<Mutex<SpillFile>>> },
 }
 
@@ -94,8 +96,17 @@ enum Part {
 impl Input {
     /// Creates an input that is read once, while it arrives.
     pub fn streamed(number: u64, spill: Arc<Spill>) -> Arc<Self> {
-        let content = Content::Streamed { queue: VecDeque::new(), bytes: 0, taken: false };
-        Self::new(number, spill, content)
+        Self::new(
+            number,
+            spill,
+            Content::Streamed { queue: VecDeque::new(), bytes: 0, room: QUEUE_BYTES, taken: false },
+        )
+    }
+
+    /// Like [`Self::streamed`], with more memory. Only jobs of which few run at a time may use it.
+    pub fn deeply_queued(number: u64, spill: Arc<Spill>) -> Arc<Self> {
+        let room = DEEP_QUEUE_BYTES;
+        Self::new(number, spill, Content::Streamed { queue: VecDeque::new(), bytes: 0, room, taken: false })
     }
 
     /// Creates an input that is stored until a statement reads it.
@@ -182,8 +193,8 @@ impl Input {
             if matches!(state.progress, Progress::Failed(_)) {
                 return Ok(());
             }
-            let Content::Streamed { queue, bytes, .. } = &mut state.content else { return Ok(()) };
-            let limit = if began.elapsed() < BACKPRESSURE_TIMEOUT { QUEUE_BYTES } else { QUEUE_BYTES_MAX };
+            let Content::Streamed { queue, bytes, room, .. } = &mut state.content else { return Ok(()) };
+            let limit = if began.elapsed() < BACKPRESSURE_TIMEOUT { *room } else { QUEUE_BYTES_MAX };
             if queue.is_empty() || *bytes + length <= limit {
                 // Large rows take long to encode, so they would fill the queue to its hard limit.
                 let stored = (!queue.is_empty() && length > QUEUE_BYTES).then(|| self.set_aside(message)).flatten();

@@ -197,6 +197,8 @@ BEGIN
           FROM pg_extension AS e, unnest(e.extconfig, e.extcondition) AS u (member, condition), pg_class AS c
          WHERE e.extname = 'coldfront' AND c.oid = member AND has_table_privilege(p_user, c.oid, 'SELECT')
            AND has_schema_privilege(p_user, c.relnamespace, 'USAGE')
+           AND (relname <> 'dumped_location'
+                OR has_function_privilege(p_user, 'coldfront._dumped_locations()', 'EXECUTE'))
     LOOP
         IF v_table.relname = 'dumped_rows' THEN
             v_has_rows := 'parts' IN (SELECT coldfront._dump_form(v, p_user) FROM coldfront.tiered_views AS v);

@@ -61,8 +61,8 @@ GRANT EXECUTE ON ROUTINE coldfront.tier_table, coldfront.untier_table, coldfront
 GRANT SELECT ON coldfront.tiering_progress, coldfront.stat_relations, coldfront.index_status, coldfront.status,
     coldfront.offload_status, coldfront.published_tables TO PUBLIC;
 -- pg_dump calls these to include cold rows and the locations of published tables.
-GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text), coldfront._dumped_locations,
-    coldfront._dumped_choices TO pg_read_all_data;
+GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text), coldfront._dumped_locations
+    TO pg_read_all_data;
 -- Each session of a program calls this, whatever its role. For an ordinary one, it only adds checks.
 GRANT EXECUTE ON FUNCTION coldfront._enter_own_session TO PUBLIC;
 -- The statements of the gate call this.

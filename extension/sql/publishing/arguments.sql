@@ -162,7 +162,7 @@ CREATE OR REPLACE FUNCTION coldfront._note_column(p_state jsonb, p pg_attribute,
 DECLARE
     v_state jsonb := coalesce(p_state, '{"definition": {"columns": []}, "leaves": [], "merges": []}');
     v_table jsonb := coalesce(v_state #> '{definition,relation}', to_jsonb(p.attrelid::bigint));
-    v_key   jsonb := CASE WHEN v_table::bigint = p.attrelid::bigint THEN jsonb_build_object('number', p.attnum)
+    v_key   jsonb := CASE WHEN v_table::bigint IN (p.attrelid::bigint, 0) THEN jsonb_build_object('number', p.attnum)
                           ELSE jsonb_build_object('name', p.attname) END;
     v_all   jsonb := v_state #> '{definition,columns}';
 BEGIN

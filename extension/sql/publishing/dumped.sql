@@ -2,25 +2,38 @@
 -- publishes nothing until a take-over, and check() says so. A move by dump would otherwise leave readers on the last
 -- refresh of the former server without a word. What has been exported stays behind.
 
--- Returns the choices of a table, with the omissions also under the names that their columns have got since its last
--- step. The restored table has other column numbers, and so could not follow them.
-CREATE OR REPLACE FUNCTION coldfront._dumped_choices(p coldfront.publish_table, p_table oid) RETURNS jsonb
+-- Returns the columns that have a choice, each also with the name under which the choice was recorded. The restored
+-- table has other column numbers, and needs these to follow a rename from before or after the dump.
+CREATE OR REPLACE FUNCTION coldfront._chosen_columns(p coldfront.publish_table, p_table oid) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p.choices || coalesce(jsonb_object_agg(attname, NULL::text), '{}')
-      FROM jsonb_to_recordset(p.state #> '{definition,columns}') AS c (number smallint, name text)
-      JOIN pg_attribute ON (attrelid, attnum) = (p_table, number) AND NOT attisdropped
-     WHERE p.choices -> c.name = 'null' AND (p.state #>> '{definition,relation}')::oid = p_table;
+    SELECT jsonb_agg(jsonb_build_object('number', attnum, 'name', coalesce(c.name, attname), 'present', attname))
+      FROM pg_attribute LEFT JOIN jsonb_to_recordset(p.state #> '{definition,columns}') AS c (number int, name text)
+        ON number = attnum AND (p.state #>> '{definition,relation}')::oid IN (p_table, 0)
+     WHERE attrelid = p_table AND NOT attisdropped AND p.choices ? coalesce(c.name, attname);
 $$;
 
--- A table that has passed to another owner is left out, because its restore would renew the consent.
-CREATE OR REPLACE FUNCTION coldfront._dumped_locations() RETURNS SETOF jsonb
+-- Returns the state that a restored table begins with. p_table is NULL for a materialized view that does not exist yet.
+-- Such a view keeps its column numbers.
+CREATE OR REPLACE FUNCTION coldfront._restored_state(p_columns jsonb, p_table oid) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object('leaves', '[]'::jsonb, 'merges', '[]'::jsonb, 'definition', jsonb_build_object(
+               'relation', coalesce(p_table, 0)::bigint,
+               'columns', jsonb_agg(jsonb_build_object('number', coalesce(attnum, number), 'name', name))))
+      FROM jsonb_to_recordset(nullif(p_columns, 'null')) AS c (number int, name text, present text)
+      LEFT JOIN pg_attribute ON attrelid = p_table AND attname = present
+     WHERE p_table IS NULL OR attnum IS NOT NULL HAVING count(*) > 0;
+$$;
+
+-- A table that has passed to another owner is left out, because its restore would renew the consent. This runs as
+-- its owner, because pg_read_all_data does not cover the state.
+CREATE OR REPLACE FUNCTION coldfront._dumped_locations() RETURNS SETOF jsonb
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
                'url', url, 'allows_owners', allows_owners, 'named_in', named_in, 'database_name', database_name,
                'tables', jsonb_agg(jsonb_build_object(
                    'schema_name', schema_name, 'table_name', table_name, 'every', extract(epoch FROM every),
-                   'choices', coldfront._dumped_choices(t, c.oid), 'ignores_policies', ignores_policies,
-                   'is_offloaded', is_offloaded) ORDER BY id))
+                   'choices', choices, 'columns', coldfront._chosen_columns(t, c.oid), 'is_offloaded', is_offloaded,
+                   'ignores_policies', ignores_policies, 'role', pg_get_userbyid(relowner)) ORDER BY id))
       FROM coldfront.publish_location AS l JOIN coldfront.publish_table AS t USING (url)
       JOIN pg_namespace AS n ON nspname = schema_name
       JOIN pg_class AS c ON (relnamespace, relname) = (n.oid, table_name) AND relowner = coalesce(owner, relowner)
@@ -44,11 +57,16 @@ BEGIN
     SELECT url, allows_owners, 'unknown', named_in, database_name
       FROM jsonb_populate_record(NULL::coldfront.publish_location, NEW.location) ON CONFLICT DO NOTHING;
     IF FOUND THEN
+        -- A dump creates some materialized views only after the rows. Theirs is then the dumped owner, or the restorer.
         INSERT INTO coldfront.publish_table (url, schema_name, table_name, every, choices, ignores_policies,
-                                             is_offloaded, owner)
-        SELECT v_url, schema_name, table_name, justify_hours(every), choices, ignores_policies, is_offloaded, relowner
-          FROM jsonb_populate_recordset(NULL::coldfront.publish_table, NEW.location -> 'tables') AS t
-          JOIN pg_class AS c ON c.oid = coldfront._published_relation(t);
+                                             is_offloaded, state, owner)
+        SELECT v_url, schema_name, table_name, justify_hours(every), choices, ignores_policies, is_offloaded,
+               coldfront._restored_state(dumped -> 'columns', c.oid),
+               coalesce(relowner, (SELECT oid FROM pg_roles WHERE rolname IN (dumped ->> 'role', current_user)
+                                    ORDER BY rolname = current_user LIMIT 1))
+          FROM jsonb_array_elements(NEW.location -> 'tables') AS dumped
+         CROSS JOIN jsonb_populate_record(NULL::coldfront.publish_table, dumped) AS t
+          LEFT JOIN pg_class AS c ON c.oid = coldfront._published_relation(t);
     END IF;
     RETURN NULL;
 END

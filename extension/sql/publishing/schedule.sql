@@ -135,7 +135,8 @@ BEGIN
        AND jsonb_typeof(v_found -> 'tables') = 'object' THEN
         INSERT INTO coldfront.publish_table (url, schema_name, table_name, every, is_ended)
         SELECT p.url, names[1], names[2], '1 minute', true
-          FROM jsonb_object_keys(v_found -> 'tables') AS name,
+          FROM jsonb_path_query(v_found, '$.* ? (@.type() == "object").keyvalue().key') AS k (key),
+               LATERAL (SELECT key #>> '{}') AS n (name),
                parse_ident(CASE WHEN name COLLATE "C" ~ format('^%1$s\.%1$s$', v_name) THEN name END) AS names
          WHERE names IS NOT NULL ON CONFLICT DO NOTHING;
         UPDATE coldfront.publish_table SET is_changed = true WHERE url = p.url;

@@ -110,7 +110,13 @@ CREATE OR REPLACE FUNCTION coldfront._renew_index(p_url text, p_time timestamptz
                                    WHERE url = p_url AND metadata IS NOT NULL AND missing_since IS NULL
                                      -- A table that was missing may have returned before its refresh is complete.
                                      AND (p_time IS NOT NULL OR index -> 'tables' ? coldfront._published_name(t))))
-              FROM coldfront.publish_location WHERE url = p_url) AS n (next)
+              FROM coldfront.publish_location WHERE url = p_url) AS r (readable),
+           -- A successor without the state must know all tables that have objects, or it could never remove those.
+           LATERAL (SELECT readable || jsonb_strip_nulls(jsonb_build_object(
+                               'other_tables', jsonb_object_agg(coldfront._published_name(t), true)))
+                      FROM coldfront.publish_table AS t
+                     WHERE url = p_url AND NOT readable -> 'tables' ? coldfront._published_name(t)
+                       AND EXISTS (SELECT FROM coldfront.publish_object WHERE table_id = t.id)) AS n (next)
      WHERE l.url = p_url AND next IS DISTINCT FROM l.index - 'token';
 $$;
 

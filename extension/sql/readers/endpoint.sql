@@ -83,7 +83,8 @@ CREATE OR REPLACE FUNCTION coldfront._has_misleading_type(p_table regclass) RETU
           LEFT JOIN pg_attribute AS a ON a.attrelid = t.typrelid AND a.attnum > 0)
     SELECT EXISTS (SELECT FROM used JOIN pg_type AS t ON t.oid = type
                     WHERE type = 'money'::regtype OR t.typcategory = 'A' AND type <> 'real[]'::regtype AND typtype = 'b'
-                       OR type = 'numeric'::regtype AND (modifier - 4) >> 16 NOT BETWEEN 1 AND 38);
+                       OR type = 'numeric'::regtype AND ((modifier - 4) >> 16 NOT BETWEEN 1 AND 38
+                                                        OR (modifier - 4) & 2047 > (modifier - 4) >> 16));
 $$;
 
 -- Returns the names under which tables are served, and for each either its publication or its registry entry. Only a

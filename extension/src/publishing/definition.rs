@@ -63,7 +63,8 @@ pub struct Plan {
 impl Definition {
     /// Another relation has taken the name if a tool has rebuilt the table, and then only the names of the columns tell.
     fn predecessor(&self, table: Rel<'_>, column: &pg_sys::FormData_pg_attribute) -> Option<&Column> {
-        match self.relation == table.oid().to_u32() {
+        // A restore records no OID for a materialized view that it has yet to create.
+        match [table.oid().to_u32(), 0].contains(&self.relation) {
             true => self.columns.iter().find(|former| former.number == column.attnum),
             false => self.columns.iter().find(|former| former.name == catalog::name(&column.attname)),
         }

@@ -163,6 +163,23 @@ pub(crate) fn encode(url: &str, deleted: &[(&str, &RoaringTreemap)]) -> Result<V
     write().in_parquet(&format!("could not write {url}"))
 }
 
+const PUFFIN_MAGIC: &[u8] = b"PFA1";
+/// Where [`puffin_file`] puts its vector.
+pub const VECTOR_OFFSET: usize = PUFFIN_MAGIC.len();
+/// The field ID of the metadata column `_pos`.
+const ROW_POSITION: i32 = i32::MAX - 2;
+
+/// Returns a Puffin file with one encoded vector, which deletes so many rows of a data file.
+pub fn puffin_file(vector: &[u8], data_file: &str, rows: u64) -> Vec<u8> {
+    let footer = serde_json::json!({"blobs": [{
+        "type": "deletion-vector-v1", "fields": [ROW_POSITION], "snapshot-id": -1, "sequence-number": -1,
+        "offset": VECTOR_OFFSET, "length": vector.len(),
+        "properties": {"referenced-data-file": data_file, "cardinality": rows.to_string()},
+    }]});
+    let (footer, flags, magic) = (footer.to_string(), [0; 4], PUFFIN_MAGIC);
+    [magic, vector, magic, footer.as_bytes(), &(footer.len() as u32).to_le_bytes(), &flags, magic].concat()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

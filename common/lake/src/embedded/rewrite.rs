@@ -1,4 +1,4 @@
-//! Writes copies of manifest lists, manifests and position delete files in which data files have other paths. Snapshot IDs,
+//! Writes copies of manifest lists, manifests and delete files in which data files have other paths. Snapshot IDs,
 //! sequence numbers, row positions and column statistics stay the same.
 
 use std::collections::{BTreeMap, HashMap};
@@ -69,10 +69,11 @@ impl<'a> Rewriter<'a> {
             entry.set_text(field::REFERENCED_DATA_FILE, &self.files.resolve(&referenced));
         }
         let is_live = entry.long(field::STATUS) != Some(DELETED);
-        // A deletion vector, which has an offset, is tied to its data file by the manifest alone.
-        if entry.long(field::CONTENT) != Some(POSITION_DELETES) || entry.long(field::CONTENT_OFFSET).is_some() {
+        if entry.long(field::CONTENT) != Some(POSITION_DELETES) {
             entry.set_text(field::FILE_PATH, &new_path);
             return Ok(());
+        } else if let Some(offset) = entry.long(field::CONTENT_OFFSET) {
+            return self.deletion_vector(entry, (&file, offset), is_live);
         }
         let new_path = format!("{}/data/{}-deletes.parquet", self.table, self.name(&file));
         entry.set_text(field::FILE_PATH, &new_path);
@@ -85,6 +86,26 @@ impl<'a> Rewriter<'a> {
                 entry.set_map_value(field::UPPER_BOUNDS, field::DELETE_FILE_PATH.into(), upper);
             }
         }
+        Ok(())
+    }
+
+    /// The footer of a Puffin file names the data file too, and PyIceberg goes by that. Such a file can have several vectors,
+    /// of which each gets a copy of its own.
+    fn deletion_vector(&mut self, entry: &mut Record, (file, offset): (&str, i64), is_live: bool) -> Result<()> {
+        let source = format!("{file} {offset}");
+        let new_path = format!("{}/data/{}-deletes.puffin", self.table, self.name(&source));
+        entry.set_text(field::FILE_PATH, &new_path);
+        entry.set_long(field::CONTENT_OFFSET, positions::VECTOR_OFFSET as i64);
+        if is_live && !self.copies.contains_key(&source) {
+            let old = self.files.read(&self.files.resolve(file))?;
+            let copy = || {
+                let vector = old.get(offset as usize..)?.get(..entry.long(field::CONTENT_SIZE)? as usize)?;
+                let rows = entry.long(field::RECORD_COUNT)?.cast_unsigned();
+                Some(positions::puffin_file(vector, &entry.text(field::REFERENCED_DATA_FILE)?, rows))
+            };
+            self.write(&source, new_path, &copy().ok_or_else(|| damaged(file))?, None)?;
+        }
+        self.copies.get(&source).into_iter().for_each(|copy| entry.set_long(field::FILE_SIZE, copy.bytes));
         Ok(())
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use iceberg::spec::{DataContentType, DataFileBuilder, DataFileFormat, TableMetadata};
-use serde_json::json;
 
 use super::DeletedRows;
 use crate::deletes::positions;
@@ -13,21 +12,10 @@ use crate::metadata::{NewFile, writable};
 use crate::parquet::data_file;
 use crate::store::object_url;
 
-const MAGIC: &[u8] = b"PFA1";
-/// The field ID of the metadata column `_pos`.
-const ROW_POSITION: i32 = i32::MAX - 2;
-
 /// Writes a Puffin file with one vector.
 pub async fn write(io: &Arc<dyn ObjectIo>, metadata: &TableMetadata, rows: DeletedRows) -> Result<NewFile> {
     let blob = positions::encode_vector(&rows.positions);
-    let footer = json!({"blobs": [{
-        "type": "deletion-vector-v1", "fields": [ROW_POSITION], "snapshot-id": -1, "sequence-number": -1,
-        "offset": MAGIC.len(), "length": blob.len(),
-        "properties": {"referenced-data-file": rows.path, "cardinality": rows.positions.len().to_string()},
-    }]});
-    let (footer, flags) = (footer.to_string(), [0; 4]);
-    let content =
-        [MAGIC, &blob, MAGIC, footer.as_bytes(), &(footer.len() as u32).to_le_bytes(), &flags, MAGIC].concat();
+    let content = positions::puffin_file(&blob, &rows.path, rows.positions.len());
     let url = object_url::join(&writable::data_dir(metadata), &format!("{}-deletes.puffin", uuid::Uuid::new_v4()));
     let file = data_file::build(
         DataFileBuilder::default()
@@ -39,7 +27,7 @@ pub async fn write(io: &Arc<dyn ObjectIo>, metadata: &TableMetadata, rows: Delet
             .partition(rows.partition.values)
             .record_count(rows.positions.len())
             .referenced_data_file(Some(rows.path))
-            .content_offset(Some(MAGIC.len() as i64))
+            .content_offset(Some(positions::VECTOR_OFFSET as i64))
             .content_size_in_bytes(Some(blob.len() as i64)),
     )?;
     io.put(&url, content.into()).await?;

@@ -54,7 +54,7 @@ fn begin_data(
     location: Location,
     table: Table,
 ) -> Result<(), Failure> {
-    let input = worker.session.inputs.get_or_add(job, || Input::streamed(job, worker.session.spill().clone()));
+    let input = worker.session.inputs.get_or_add(job, || Input::deeply_queued(job, worker.session.spill().clone()));
     let (mut reader, abort, own) = (input.clone().reader()?, AbortOnDrop(input.clone()), store.clone());
     let mut writer = location.writer(&table).map_err(|error| store.failure(&error))?;
     let published = Producer::start(move |send, is_canceled| {
