@@ -165,6 +165,15 @@ def test_an_omission_follows_a_rename_before_the_first_export(place):
     after(db, lake, "ALTER TABLE t RENAME secret TO other; UPDATE t SET n = 1", "SELECT id, n FROM t")
 
 
+def test_an_omission_between_two_renames_needs_no_export(place):
+    db, lake = place
+    db.execute(f"CREATE TABLE t AS SELECT 1 AS id, 1::numeric AS n, '{SECRET}' AS former")
+    publish(db, lake, "t", HOURLY)
+    db.execute("ALTER TABLE t RENAME former TO secret; UPDATE t SET n = 'NaN'")
+    fails(db, f"CALL coldfront.publish(%s, '{{t}}', {HOURLY}, {OMIT})", "22003", params=[lake])
+    after(db, lake, "ALTER TABLE t RENAME secret TO other; UPDATE t SET n = 1", "SELECT id, n FROM t")
+
+
 @pytest.mark.postgres(18, "virtual columns")
 def test_virtual_columns_are_computed(place):
     db, lake = place

@@ -155,10 +155,23 @@ WHEN too_many_rows THEN
 END
 $$;
 
--- Returns the state of a table with a column in its Definition (extension/src/publishing/definition.rs), so that a
--- choice follows a rename even before the next export. With p_forgets_scale, that export looks for the scale again.
+-- Returns the choices of a table under the names that their columns have got since its last step, by the rules of
+-- Definition::renamed (extension/src/publishing/definition.rs).
+CREATE OR REPLACE FUNCTION coldfront._present_choices(p coldfront.publish_table, p_table oid) RETURNS jsonb
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(jsonb_object_agg(attname, choice) FILTER (WHERE choice <> 'null'), '{}')
+           || (p.choices - coalesce(array_agg(c.name) FILTER (WHERE choice <> 'null'), '{}'))
+           || coalesce(jsonb_object_agg(attname, choice) FILTER (WHERE choice = 'null'), '{}')
+      FROM jsonb_to_recordset(p.state #> '{definition,columns}') AS c (number smallint, name text)
+      JOIN pg_attribute ON (attrelid, attnum) = (p_table, number) AND NOT attisdropped AND attname <> c.name
+      JOIN jsonb_each(p.choices) AS e (name, choice) ON e.name = c.name
+     WHERE (p.state #>> '{definition,relation}')::oid IN (p_table, 0);
+$$;
+
+-- Returns the state that goes with those choices. Its Definition also has the column p, so that a choice follows a
+-- rename even before the next export. With p_forgets_scale, that export looks for the scale again.
 CREATE OR REPLACE FUNCTION coldfront._note_column(p_state jsonb, p pg_attribute, p_forgets_scale boolean) RETURNS jsonb
-    LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_state jsonb := coalesce(p_state, '{"definition": {"columns": []}, "leaves": [], "merges": []}');
     v_table jsonb := coalesce(v_state #> '{definition,relation}', to_jsonb(p.attrelid::bigint));
@@ -171,6 +184,9 @@ BEGIN
     END IF;
     RETURN v_state || jsonb_build_object('definition', jsonb_build_object('relation', v_table, 'columns', ARRAY(
         SELECT CASE WHEN p_forgets_scale AND c @> v_key THEN c - 'scale' ELSE c END
+               || coalesce((SELECT jsonb_build_object('name', attname) FROM pg_attribute
+                             WHERE (attrelid, attnum) = (p.attrelid, (c ->> 'number')::int) AND NOT attisdropped
+                               AND v_key ? 'number'), '{}')
           FROM jsonb_array_elements(v_all) AS c)));
 END
 $$;
@@ -204,10 +220,10 @@ BEGIN
             RAISE EXCEPTION 'coldfront: % has no column "%"', coldfront._published_name(v_table), v.name
                 USING ERRCODE = '42703';
         END IF;
-        UPDATE coldfront.publish_table
-           SET choices = CASE v.word WHEN 'default' THEN choices - v.name
-                              ELSE choices
-                                   || jsonb_build_object(v.name, CASE WHEN v.word <> 'omit' THEN v.value END) END,
+        UPDATE coldfront.publish_table AS t
+           SET choices = (coldfront._present_choices(t, v_column.attrelid) - v.name)
+                         || CASE v.word WHEN 'default' THEN '{}'
+                                 ELSE jsonb_build_object(v.name, CASE WHEN v.word <> 'omit' THEN v.value END) END,
                state = coldfront._note_column(state, v_column, v.word = 'default')
          WHERE id = v_table.id;
         RETURN NEXT v_table.id;

@@ -155,8 +155,9 @@ BEGIN
         RAISE SQLSTATE 'CFPUB' USING DETAIL = (SELECT coalesce(jsonb_agg(to_jsonb(t) - 'state' - 'metadata'), '[]')
                                                  FROM coldfront.publish_table AS t WHERE id = ANY (v_tables));
     END IF;
-    PERFORM coldfront._published_columns(coldfront._published_relation(t), choices)
-       FROM coldfront.publish_table AS t WHERE id = ANY (v_tables) AND (state IS NULL OR p_types <> '{}');
+    PERFORM coldfront._published_columns(relation, coldfront._present_choices(t, relation))
+       FROM coldfront.publish_table AS t, coldfront._published_relation(t) AS relation
+      WHERE id = ANY (v_tables) AND (metadata IS NULL OR p_types <> '{}');
     -- This can give the server a new identity, which no rollback undoes.
     PERFORM coldfront._claim_location(v_url) WHERE p_takes_over;
     RETURN coldfront._request_refresh(

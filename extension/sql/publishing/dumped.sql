@@ -2,25 +2,15 @@
 -- publishes nothing until a take-over, and check() says so. A move by dump would otherwise leave readers on the last
 -- refresh of the former server without a word. What has been exported stays behind.
 
--- Returns the columns that have a choice, each also with the name under which the choice was recorded. The restored
--- table has other column numbers, and needs these to follow a rename from before or after the dump.
-CREATE OR REPLACE FUNCTION coldfront._chosen_columns(p coldfront.publish_table, p_table oid) RETURNS jsonb
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_agg(jsonb_build_object('number', attnum, 'name', coalesce(c.name, attname), 'present', attname))
-      FROM pg_attribute LEFT JOIN jsonb_to_recordset(p.state #> '{definition,columns}') AS c (number int, name text)
-        ON number = attnum AND (p.state #>> '{definition,relation}')::oid IN (p_table, 0)
-     WHERE attrelid = p_table AND NOT attisdropped AND p.choices ? coalesce(c.name, attname);
-$$;
-
--- Returns the state that a restored table begins with. p_table is NULL for a materialized view that does not exist yet.
--- Such a view keeps its column numbers.
-CREATE OR REPLACE FUNCTION coldfront._restored_state(p_columns jsonb, p_table oid) RETURNS jsonb
+-- Returns the state that a restored table begins with, so that its choices follow a rename before the take-over.
+-- p_table is NULL for a materialized view that does not exist yet, whose columns will be numbered in this order.
+CREATE OR REPLACE FUNCTION coldfront._restored_state(p_names jsonb, p_table oid) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object('leaves', '[]'::jsonb, 'merges', '[]'::jsonb, 'definition', jsonb_build_object(
                'relation', coalesce(p_table, 0)::bigint,
                'columns', jsonb_agg(jsonb_build_object('number', coalesce(attnum, number), 'name', name))))
-      FROM jsonb_to_recordset(nullif(p_columns, 'null')) AS c (number int, name text, present text)
-      LEFT JOIN pg_attribute ON attrelid = p_table AND attname = present
+      FROM jsonb_array_elements_text(p_names) WITH ORDINALITY AS c (name, number)
+      LEFT JOIN pg_attribute ON attrelid = p_table AND attname = name
      WHERE p_table IS NULL OR attnum IS NOT NULL HAVING count(*) > 0;
 $$;
 
@@ -32,7 +22,9 @@ CREATE OR REPLACE FUNCTION coldfront._dumped_locations() RETURNS SETOF jsonb
                'url', url, 'allows_owners', allows_owners, 'named_in', named_in, 'database_name', database_name,
                'tables', jsonb_agg(jsonb_build_object(
                    'schema_name', schema_name, 'table_name', table_name, 'every', extract(epoch FROM every),
-                   'choices', choices, 'columns', coldfront._chosen_columns(t, c.oid), 'is_offloaded', is_offloaded,
+                   'choices', coldfront._present_choices(t, c.oid), 'is_offloaded', is_offloaded,
+                   'columns', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
+                                       AND NOT attisdropped AND choices <> '{}' ORDER BY attnum),
                    'ignores_policies', ignores_policies, 'role', pg_get_userbyid(relowner)) ORDER BY id))
       FROM coldfront.publish_location AS l JOIN coldfront.publish_table AS t USING (url)
       JOIN pg_namespace AS n ON nspname = schema_name
