@@ -7,8 +7,13 @@ SHELL := /bin/bash
 .PHONY: qualify qualify-report qualify-save release release-data
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys rows indexes rollups idle scale publish,$(WHAT))
-BENCH = .local/venv/bin/python tests/bench/$(if $(filter sessions,$(WHAT)),many_sessions.py,$(if $(filter everyday application shapes plans searches migrations,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))))
+BENCH = .local/venv/bin/python tests/bench/$(if $(filter sessions,$(WHAT)),many_sessions.py,$(if $(filter everyday application shapes plans searches migrations dashboards,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))))
 INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py
+# With COLUMN_CACHE_KB=, each scan of a test uses a cache of decoded columns of that size.
+ifdef COLUMN_CACHE_KB
+export COLDFRONT_TEST_COLUMN_CACHE_KB = $(COLUMN_CACHE_KB)
+export COLDFRONT_TEST_EAGER_COLUMNS = true
+endif
 # Only the command line selects a topic or a version, so that a variable in the environment cannot shorten a full run.
 TOPIC =
 VERSION =

@@ -13,6 +13,8 @@ use coldfront_core::machine::Machine;
 
 use crate::catalog::NEVER_EXPIRES;
 
+use crate::cache::ColumnSettings;
+
 const EXAMPLES: &str = "\
 Examples:
   coldfront-engine --socket /run/coldfront/engine.sock --state-dir /var/lib/coldfront --extension-dir /usr/lib/coldfront/duckdb
@@ -75,6 +77,12 @@ pub struct Cli {
     /// No other server or program writes the tables, so cached table metadata never expires
     #[arg(long, env = "COLDFRONT_ENGINE_SINGLE_NODE")]
     single_node: bool,
+    /// For tests and benchmarks: size of the cache of decoded columns, in KiB
+    #[arg(long, hide = true, env = "COLDFRONT_TEST_COLUMN_CACHE_KB")]
+    column_cache_kb: Option<u64>,
+    /// For tests: columns are cached on their first use
+    #[arg(long, hide = true, env = "COLDFRONT_TEST_EAGER_COLUMNS", requires = "column_cache_kb")]
+    eager_columns: bool,
     /// Exit when the parent process exits
     #[arg(long, env = "COLDFRONT_ENGINE_DIE_WITH_PARENT")]
     pub die_with_parent: bool,
@@ -94,6 +102,8 @@ pub struct Settings {
     pub spill_limit_mb: u64,
     pub cache_dir: Option<PathBuf>,
     pub cache_size_mb: u64,
+    /// This replaces what follows from the memory limit.
+    pub columns: Option<ColumnSettings>,
     pub min_free_space_mb: Option<u64>,
     /// How long reads may use cached table metadata.
     pub head_age: Duration,
@@ -164,6 +174,7 @@ impl Cli {
             spill_limit_mb: self.spill_limit_mb.or(file.spill_limit_mb).unwrap_or(SPILL_LIMIT_MB),
             cache_dir: self.cache_dir.clone().or(file.cache_dir),
             cache_size_mb: self.cache_size_mb.or(file.cache_size_mb).unwrap_or(ENGINE_CACHE_SIZE_MB),
+            columns: self.column_cache_kb.map(|kb| ColumnSettings { bytes: kb << 10, is_eager: self.eager_columns }),
             min_free_space_mb: self.min_free_space_mb.or(file.min_free_space_mb),
             head_age: match self.single_node || file.single_node == Some(true) {
                 true => NEVER_EXPIRES,

@@ -10,7 +10,7 @@ use std::{env, fs, io};
 use anyhow::Context;
 use clap::Parser;
 use coldfront_core::frame::StuckStatement;
-use coldfront_engine::cache::{self, Cache, CacheSettings};
+use coldfront_engine::cache::{self, Cache, CacheSettings, ColumnSettings};
 use coldfront_engine::cli::{Cli, Settings, SettingsError};
 use coldfront_engine::duckdb::settings::Limits;
 use coldfront_engine::duckdb::{REQUIRED_VERSION, allocator, exempt_gateway_from_proxy, library_version};
@@ -182,11 +182,14 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let [former_cache_dir, former_index_dir] = state.former_dirs();
     discard_unused([state.cache_dir(), former_cache_dir], &cache_dir, cache::discard);
     discard_unused([state.index_dir(), former_index_dir], &index_dir, index::discard);
+    let (column_bytes, shared_bytes) = limits.column_bytes();
     let cache = Cache::new(&CacheSettings {
         memory_mb: limits.cache_memory_mb(),
         directory: cache_dir,
         disk_mb: settings.cache_size_mb,
+        columns: settings.columns.unwrap_or(ColumnSettings { bytes: column_bytes, is_eager: false }),
     });
+    allocator::lend(cache.columns.clone(), shared_bytes);
     let indexes = Store::start(index_dir, limits.cache_memory_mb() / 4)?;
     let instances = Instances::new(limits, settings.machine, gateway, settings.head_age, journals, cache, wake.clone());
     let directories = [state.cache_dir(), state.index_dir(), state.spill_dir(), state.journal_dir()];

@@ -43,6 +43,9 @@ pub const CACHE_MISSES: &str = "coldfront_engine_cache_misses_total";
 pub const CACHE_ERRORS: &str = "coldfront_engine_cache_errors_total";
 pub const CACHE_MEMORY_BYTES: &str = "coldfront_engine_cache_memory_bytes";
 pub const CACHE_DISK_CAPACITY_BYTES: &str = "coldfront_engine_cache_disk_capacity_bytes";
+pub const COLUMN_CACHE_BYTES: &str = "coldfront_engine_column_cache_bytes";
+pub const COLUMN_CACHE_HITS: &str = "coldfront_engine_column_cache_hits_total";
+pub const DECODED_COLUMNS: &str = "coldfront_engine_column_cache_loads_total";
 pub const STORE_READS: &str = "coldfront_engine_store_reads_total";
 pub const STORE_READ_BYTES: &str = "coldfront_engine_store_read_bytes_total";
 
@@ -108,6 +111,8 @@ pub const COUNTERS: &[Described] = &[
     (SPILLED_BYTES_TOTAL, &[], "Bytes of buffered inputs and results that were written to disk"),
     (CACHE_HITS, &["tier"], "Blocks of table files that were found in the cache, in `memory` or on `disk`"),
     (CACHE_MISSES, &[], "Blocks of table files that had to be read from the store"),
+    (COLUMN_CACHE_HITS, &[], "Columns of row groups that queries found decoded in memory"),
+    (DECODED_COLUMNS, &[], "Columns of row groups that were decoded for that cache"),
     (CACHE_ERRORS, &[], "Failures of the disk cache, such as damaged entries"),
     (INDEX_SEEKS_TOTAL, &[], "Lookups that an index on cold rows answered"),
     (INDEX_DECLINED_TOTAL, &[], "Lookups that were left to a scan because an index did not cover their files"),
@@ -163,6 +168,8 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (CACHE_HITS, &[("tier", "disk")]),
     (CACHE_MISSES, &[]),
     (CACHE_ERRORS, &[]),
+    (COLUMN_CACHE_HITS, &[]),
+    (DECODED_COLUMNS, &[]),
     (INDEX_SEEKS_TOTAL, &[]),
     (INDEX_DECLINED_TOTAL, &[]),
     (INDEX_UNPACKED_BYTES_TOTAL, &[]),
@@ -188,6 +195,7 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
 pub const GAUGES: &[Described] = &[
     (GATEWAY_REGISTRATIONS, &[], "Lakes registered with the Iceberg gateway"),
     (CACHE_MEMORY_BYTES, &[], "Bytes of blocks and metadata in the memory cache"),
+    (COLUMN_CACHE_BYTES, &[], "Bytes of decoded columns in memory"),
     (CACHE_DISK_CAPACITY_BYTES, &[], "Capacity of the disk cache, or 0 if it is not open"),
     (INDEX_BYTES, &[], "Bytes of indexes on disk"),
     (SESSIONS, &[], "Connected sessions"),

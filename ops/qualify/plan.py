@@ -51,6 +51,8 @@ RUNS = [
     Run("twin-background", "twin-background MODE=real", 1),
     Run("fuzz", f"fuzz {FUZZ_COUNTS} SEED={{seed}}", 5),
     Run("fuzz-background", "fuzz STATEMENTS=90 BACKGROUND=1 SEED={seed}", 2),
+    Run("twin-columns", "twin-background MODE=real COLUMN_CACHE_KB=100000", 1),
+    Run("fuzz-columns", "fuzz QUERIES=2000 STATEMENTS=90 COLUMN_CACHE_KB=20 SEED={seed}", 2),
     Run("fuzz-migrations", "torture WHAT=migrations STEPS=50 SEED={seed}", 2, PYTEST),
     Run("pairs", "torture WHAT=pairs EVERY=7", 2),
     Run("torture-life", "torture WHAT=life SECONDS=240 SEED={seed}", 5),

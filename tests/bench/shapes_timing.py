@@ -6,17 +6,16 @@ Writes are rolled back, except for the batched deletes, so each case finds the s
 from __future__ import annotations
 
 import math
-import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import groupby
-from pathlib import Path
 from statistics import median_low
 
 import probe
 import psycopg
+from clocks import processor_ms, wait_until_asleep
 from everyday import Answer, Database, Query, difference
 from shapes_cases import Case
 from shapes_statements import Source
@@ -96,25 +95,6 @@ class Result:
 
     def ratio(self, clock: str) -> float:
         return self.ours.ms(clock) / max(self.heap.ms(clock), 0.001)
-
-
-def processor_ms(pids: Iterable[int]) -> dict[int, float]:
-    """Reads the clocks that clock_getcpuclockid() would return. Unlike the figures in /proc, they are not rounded to ticks."""
-    found = {}
-    for pid in pids:
-        with suppress(OSError):
-            found[pid] = time.clock_gettime(~pid << 3 | 2) * 1000
-    return found
-
-
-def wait_until_asleep(pids: Iterable[int]) -> None:
-    """The clock of a running process lags by up to a tick, and a backend still runs for a moment after it has answered."""
-    for pid in pids:
-        with suppress(OSError):
-            for _ in range(200):
-                if Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "R":
-                    break
-                time.sleep(0.0001)
 
 
 def with_floats(answer: Answer, is_ordered: bool) -> Answer:

@@ -1,6 +1,7 @@
 """The engine does not read a column for a filter that all files pass, and it computes correlated aggregates once."""
 
 import os
+from contextlib import ExitStack
 
 import pytest
 from bare import Bare
@@ -13,7 +14,11 @@ pytestmark = pytest.mark.coldfront
 
 @pytest.fixture(scope="module")
 def db():
-    with Bare(SCRATCH / f"filter-columns-{os.getpid()}") as bare, bare.connect(prepare_threshold=None) as db:
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
+        # A column that is found decoded causes no reads.
+        patch.setenv("COLDFRONT_TEST_COLUMN_CACHE_KB", "0")
+        bare = stack.enter_context(Bare(SCRATCH / f"filter-columns-{os.getpid()}"))
+        db = stack.enter_context(bare.connect(prepare_threshold=None))
         # Reads are counted in blocks of 256 kB, so each random column must fill several.
         db.execute("""CREATE TABLE heap AS SELECT i % 7 AS kind, abs(hashint8extended(i, 0) / 2) AS noise, abs(hashint8extended(nullif(i, 5), 1) / 2) AS gap
                         FROM generate_series(1, 100000) AS i;

@@ -1,9 +1,10 @@
-//! The cache of the lake's files, shared by all instances: blocks in memory and on disk, and unpacked pages and parsed
-//! metadata in memory.
+//! The cache of the lake's files, shared by all instances: blocks in memory and on disk, and unpacked pages, decoded
+//! columns and parsed metadata in memory.
 //!
 //! Only immutable files are cached, so entries never need validation. A cache that is full, damaged or unavailable costs
 //! time and never causes an error.
 
+mod columns;
 mod disk;
 mod segments;
 
@@ -18,8 +19,10 @@ use bytes::Bytes;
 use foyer::CacheBuilder;
 use metrics::gauge;
 use ring::digest;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::metrics as names;
+pub use columns::{Admission, ColumnSettings, Columns};
 pub use disk::{Disk, discard};
 
 const HELD_MIN_BYTES: u64 = 32 << 20;
@@ -68,6 +71,7 @@ pub struct CacheSettings {
     pub directory: PathBuf,
     /// Zero disables the disk tier.
     pub disk_mb: u64,
+    pub columns: ColumnSettings,
 }
 
 type Parsed = (Arc<dyn Any + Send + Sync>, usize);
@@ -97,6 +101,9 @@ pub struct Cache {
     /// The memory that the manifests of each large table need, and when it was last used.
     claims: Mutex<HashMap<Key, (usize, Instant)>>,
     pub disk: Disk,
+    pub columns: Arc<Columns>,
+    /// Has a permit for each kB that may be decoded for `columns` at a time.
+    decoding: Semaphore,
     loading: Mutex<HashMap<Key, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -112,6 +119,8 @@ impl Cache {
             parsed_bytes: quarter.into(),
             claims: Mutex::default(),
             disk: Disk::new(settings.directory.clone(), settings.disk_mb << 20),
+            columns: Arc::new(Columns::new(settings.columns)),
+            decoding: Semaphore::new((4 * quarter).max(HELD_MIN_BYTES as usize) >> 10),
             loading: Mutex::default(),
         }
     }
@@ -136,6 +145,12 @@ impl Cache {
     /// Returns how much of a row group a reader may hold at once. Like the cache, this follows the engine's memory limit.
     pub fn held_bytes(&self) -> u64 {
         (self.memory_bytes as u64).max(HELD_MIN_BYTES)
+    }
+
+    /// Waits until a chunk of this size may be decoded. DuckDB does not count that memory, so all threads together get what one
+    /// reader may hold.
+    pub async fn decoding_permit(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        self.decoding.acquire_many((bytes.min(self.held_bytes()) >> 10) as u32).await.ok()
     }
 
     /// Returns how many bytes of blocks fit in memory.
@@ -193,6 +208,7 @@ impl Cache {
         // `clear` would leave the space of the entries counted as used.
         self.blocks.evict_all();
         self.parsed.evict_all();
+        self.columns.erase();
         self.report_usage();
         erased
     }

@@ -7,11 +7,14 @@
 //! DuckDB does not count some copies of values. All that its allocator hands out is therefore counted here, and a large
 //! allocation beyond the limit is refused. The states of some aggregates bypass that allocator too, so a statement with wide
 //! rows also watches the [growth](Growth) of the process. Either fails one statement, where the kernel would end all.
+//!
+//! A cache may borrow memory that DuckDB has not allocated. It returns that before an allocation which needs it.
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The interval between two looks while the size of the process changes, and while it does not.
@@ -33,6 +36,9 @@ static LIMIT_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 static ALLOWED_BYTES: AtomicU64 = AtomicU64::new(0);
 static IS_SHARED: AtomicBool = AtomicBool::new(false);
 static ALLOCATED_BYTES: AtomicI64 = AtomicI64::new(0);
+static BORROWED_BYTES: AtomicU64 = AtomicU64::new(0);
+/// The borrower, and what it and DuckDB's counted allocations may take together.
+static LOAN: OnceLock<(Arc<dyn Borrower>, u64)> = OnceLock::new();
 
 thread_local! {
     static THREAD_BYTES: Cell<u64> = const { Cell::new(0) };
@@ -73,6 +79,31 @@ fn limit_bytes() -> u64 {
     LIMIT_BYTES.load(Relaxed).saturating_add(ALLOWED_BYTES.load(Relaxed))
 }
 
+pub trait Borrower: Send + Sync {
+    /// It must not allocate through DuckDB, which may be the caller.
+    fn shrink_to(&self, bytes: u64);
+}
+
+/// Lets the only borrower of the process have what DuckDB leaves of `bytes`.
+pub fn lend(borrower: Arc<dyn Borrower>, bytes: u64) {
+    LOAN.get_or_init(|| (borrower, bytes));
+}
+
+/// Returns how much the borrower may have now.
+pub fn lendable_bytes() -> u64 {
+    LOAN.get().map_or(u64::MAX, |(_, bytes)| bytes.saturating_sub(ALLOCATED_BYTES.load(Relaxed).max(0) as u64))
+}
+
+pub fn note_borrowed(bytes: u64) {
+    BORROWED_BYTES.store(bytes, Relaxed);
+}
+
+fn reclaim(left_bytes: u64) {
+    if let Some((borrower, _)) = LOAN.get().filter(|_| BORROWED_BYTES.load(Relaxed) > left_bytes) {
+        borrower.shrink_to(left_bytes);
+    }
+}
+
 /// Counts an allocation of DuckDB, or returns false to refuse it.
 pub(super) fn allocating(bytes: u64) -> bool {
     if bytes >= REFUSED_MIN_BYTES && is_excessive(bytes) {
@@ -81,6 +112,7 @@ pub(super) fn allocating(bytes: u64) -> bool {
     THREAD_BYTES.set(THREAD_BYTES.get().wrapping_add(bytes));
     if bytes >= COUNTED_MIN_BYTES {
         ALLOCATED_BYTES.fetch_add(bytes as i64, Relaxed);
+        reclaim(lendable_bytes());
     }
     true
 }
@@ -125,6 +157,7 @@ impl Growth {
         }
         let ceiling = limit.saturating_add(limit / PROCESS_EXCESS_SHARE).max(self.first_process_bytes + limit / 2);
         process_bytes > ceiling && {
+            reclaim(0);
             return_unused_pages();
             private_bytes().is_some_and(|bytes| bytes > ceiling)
         }

@@ -14,6 +14,9 @@ const CACHE_SHARE: u64 = 8;
 /// The cache does not reduce DuckDB's memory below this.
 const DUCKDB_MIN_MB: u64 = 512;
 
+/// Decoded columns take at most this part of DuckDB's memory, and leave as much for the allocations that are not counted.
+const COLUMN_SHARE: u64 = 4;
+
 /// SQL that every new connection runs.
 pub fn connection_sql() -> String {
     format!("SET streaming_buffer_size = '{STREAM_BUFFER}'")
@@ -60,6 +63,12 @@ impl Limits {
     /// Returns what the total leaves to the DuckDB databases of all instances.
     pub fn duckdb_total_bytes(&self) -> Option<u64> {
         self.memory_total_mb.map(|total_mb| duckdb_mb(total_mb).saturating_mul(1 << 20))
+    }
+
+    /// Returns the most that decoded columns take, and the most that they and DuckDB's large allocations take together.
+    pub fn column_bytes(&self) -> (u64, u64) {
+        let bytes = duckdb_mb(self.memory_total_mb.unwrap_or(self.memory_limit_mb)).saturating_mul(1 << 20);
+        (bytes / COLUMN_SHARE, bytes - bytes / COLUMN_SHARE)
     }
 
     /// Settings for opening instance `number`.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::Error;
+use super::decoded::Selection;
 use super::file_system::{Caller, FileReader};
 
 /// DuckDB knows the files of a scan by names in this directory.
@@ -27,9 +28,13 @@ pub enum Scalar {
 }
 
 impl Scalar {
-    /// DuckDB inverts the first bit of a UUID, so that it sorts as a signed integer.
     pub fn from_uuid(uuid: u128) -> Self {
-        Self::Integer(uuid.cast_signed() ^ i128::MIN)
+        Self::Integer(Self::uuid_integer(uuid))
+    }
+
+    /// DuckDB inverts the first bit of a UUID, so that it sorts as a signed integer.
+    pub fn uuid_integer(uuid: u128) -> i128 {
+        uuid.cast_signed() ^ i128::MIN
     }
 
     pub fn uuid_bytes(integer: i128) -> [u8; 16] {
@@ -174,6 +179,8 @@ pub trait FileCursor: Send {
     fn omit_filter_column(&mut self, column: usize) -> bool;
     /// Allows the files to leave out some columns. This too must be called before the first file is requested.
     fn defer(&mut self, deferral: Arc<dyn Deferral>, columns: &[DeferredColumn]);
+    /// Allows the files to leave out the other members of the JSON objects in a column. The same order applies.
+    fn need_only_members(&mut self, column: usize, keys: Vec<String>);
     fn next(&mut self, caller: Caller<'_>, boundaries: &[Option<Scalar>]) -> Result<Option<Arc<dyn ScanFile>>, String>;
 }
 
@@ -194,6 +201,12 @@ pub trait ScanFile: FileReader {
     /// Returns how many rows at the end of a row group must be left to later chunks than the one that begins at `first`,
     /// which is counted from the start of the group. That chunk has at least one row.
     fn deferred_rows(&self, group: usize, first: u64) -> u64;
+    /// Returns the number of its needed row groups and the IDs of its needed fields, if [`Self::select`] supplies those instead
+    /// of DuckDB's reader.
+    fn decoded(&self) -> Option<(usize, &[i32])>;
+    /// Returns the rows of one of those row groups, unless it has none that can pass.
+    fn select(&self, caller: Caller<'_>, at: usize, boundaries: &[Option<Scalar>])
+    -> Result<Option<Selection>, String>;
     /// Returns a replacement for an error that DuckDB raised while it was reading this file.
     fn explain(&self, error: &Error) -> Option<String>;
 }

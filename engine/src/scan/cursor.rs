@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::cmp::Ordering;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -39,6 +39,8 @@ pub struct Execution {
     pub read_ahead: Arc<ReadAhead>,
     /// Those of the columns that a file may defer.
     pub candidates: Option<Candidates>,
+    /// The sorted keys of the members that are needed from the JSON objects in some of the columns.
+    pub members: HashMap<i32, Vec<String>>,
 }
 
 /// A file in the window. A local file has no task, because it is opened when it is needed.
@@ -88,7 +90,9 @@ impl Cursor {
         let threads = files.iter().take(expected).map(|file| 1 + file.rows / THREAD_ROWS).sum();
         let read_ahead = Arc::new(ReadAhead::new(&scan.io.objects));
         let file_count = files.len();
-        let execution = Arc::new(Execution { scan, predicates, field_ids, file_count, read_ahead, candidates: None });
+        let (candidates, members) = Default::default();
+        let execution =
+            Arc::new(Execution { scan, predicates, field_ids, file_count, read_ahead, candidates, members });
         let waiting = files.into_iter().enumerate().collect();
         let is_top_n = top_n.is_some();
         Self { execution, waiting, window: VecDeque::new(), opened: 0, is_top_n, is_metered, threads, error: None }
@@ -203,6 +207,13 @@ impl FileCursor for Cursor {
         let columns = columns.iter().map(describe).collect();
         let rows = self.waiting.iter().map(|(_, file)| file.rows).sum();
         execution.candidates = Some(Candidates { fetcher, reader, columns, rows });
+    }
+
+    fn need_only_members(&mut self, column: usize, mut keys: Vec<String>) {
+        let Some(execution) = Arc::get_mut(&mut self.execution) else { return };
+        keys.sort_unstable();
+        keys.dedup();
+        execution.members.insert(execution.scan.metadata.full_schema().as_struct().fields()[column].id, keys);
     }
 
     fn next(&mut self, caller: Caller<'_>, boundaries: Boundaries<'_>) -> Result<Option<Arc<dyn ScanFile>>, String> {

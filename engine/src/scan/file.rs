@@ -18,11 +18,13 @@ use roaring::RoaringTreemap;
 
 use super::cursor::Execution;
 use super::data_file::DataFile;
+use super::decoded::DecodedFile;
 use super::deferral::{self, Passing};
 use super::fetcher::Source;
-use super::pruning::{self, Predicate};
+use super::pruning::{self, Boundaries, Predicate};
 use super::statistics::ColumnStatistics;
 use super::steps::{self, Steps};
+use crate::duckdb::decoded::Selection;
 use crate::duckdb::file_system::{Caller, FileReader};
 use crate::duckdb::table_scan::{Scalar, ScanFile};
 use crate::duckdb::{Error, Kind};
@@ -48,6 +50,8 @@ pub struct OpenFile {
     steps: BTreeMap<usize, Steps>,
     /// The place of the first row and the deferred fields, if there are any.
     deferred: Option<(u64, Vec<i32>)>,
+    /// This replaces DuckDB's reader.
+    decoded: Option<DecodedFile>,
 }
 
 impl OpenFile {
@@ -65,9 +69,20 @@ impl OpenFile {
         }
         let object = Arc::new(execution.scan.io.object(file.url.clone()));
         let (footer, skipped) = try_join(object.footer(file.size), execution.scan.deleted_rows(&file)).await?;
-        let (progress, needed_rows, steps, deferred) = Default::default();
-        let mut opened =
-            Self { execution, position, file, object, footer, skipped, progress, needed_rows, steps, deferred };
+        let (progress, needed_rows, steps, deferred, decoded) = Default::default();
+        let mut opened = Self {
+            execution,
+            position,
+            file,
+            object,
+            footer,
+            skipped,
+            progress,
+            needed_rows,
+            steps,
+            deferred,
+            decoded,
+        };
         opened.plan_row_groups().await?;
         let is_empty = opened.skipped.as_ref().is_some_and(|skipped| opened.file.live_rows(skipped) == 0);
         Ok((!is_empty).then_some(opened))
@@ -81,8 +96,9 @@ impl OpenFile {
             .filter_map(|predicate| Some((predicate, ids.iter().position(|id| *id == Some(predicate.field_id))?)))
             .collect();
         let mut groups: Vec<(usize, &RowGroup)> = footer.row_groups.iter().enumerate().collect();
-        groups
-            .retain(|(_, group)| predicates.iter().all(|(predicate, leaf)| may_match(predicate, &group.chunks[*leaf])));
+        groups.retain(|(_, group)| {
+            predicates.iter().all(|(predicate, leaf)| may_match(predicate, &group.chunks[*leaf], &[]))
+        });
 
         let is_left_out = |group: &RowGroup| {
             execution.scan.probe.as_ref().is_some_and(|probe| !probe.needs_row_group(group, &ids))
@@ -117,9 +133,26 @@ impl OpenFile {
         }
         let chunks =
             |group: &RowGroup, leaves: &[usize]| leaves.iter().map(|leaf| group.chunks[*leaf].bytes.clone()).collect();
-        let needed = groups.into_iter().map(|(at, group)| (at, chunks(group, &leaves), chunks(group, &deferred)));
+        self.decoded = self.open_decoded(&groups).await;
+        let needed = groups.into_iter().enumerate().map(|(number, (at, group))| {
+            let missing = self.decoded.as_ref().map(|decoded| decoded.missing_leaves(number));
+            (at, chunks(group, missing.as_ref().unwrap_or(&leaves)), chunks(group, &deferred))
+        });
         execution.read_ahead.add(self.position, &self.object, needed);
         Ok(())
+    }
+
+    /// Only the columns of our own files are cached, because other writers differ in how they store a type.
+    async fn open_decoded(&self, groups: &[(usize, &RowGroup)]) -> Option<DecodedFile> {
+        let fields = Vec::from_iter(self.execution.field_ids.iter().copied().filter(|id| !self.defers(*id)));
+        let is_plain = self.footer.is_own
+            && self.footer.row_groups.last().is_some_and(|group| group.rows.end == self.file.rows)
+            && self.execution.scan.sample.is_none()
+            && self.steps.is_empty()
+            && self.footer.columns.iter().all(|(id, _)| id.is_some())
+            && fields.iter().all(|id| self.stored_id(*id) == *id);
+        let (source, groups) = ((&self.object, &self.footer, self.file.size), groups.iter().map(|(at, _)| *at));
+        DecodedFile::open(&self.execution, source, is_plain.then(|| groups.collect())?, &fields).await
     }
 
     /// Leaves some columns to the scan's fetcher if that is likely to save work, and returns their leaves.
@@ -178,12 +211,16 @@ impl OpenFile {
         }))
     }
 
+    fn reach(&self, group: usize) {
+        if self.progress.fetch_max(group + 1, Relaxed) <= group {
+            self.execution.read_ahead.reached(self.position, group);
+        }
+    }
+
     /// Advances the read-ahead window. If a read misses the cache nevertheless, this fetches more of its column chunk.
     async fn prepare_remote_read(&self, offset: u64, length: u64) -> Result<()> {
         let Some(position) = self.footer.row_group_at(offset) else { return Ok(()) };
-        if self.progress.fetch_max(position + 1, Relaxed) <= position {
-            self.execution.read_ahead.reached(self.position, position);
-        }
+        self.reach(position);
         let wanted = blocks_of(&(offset..offset + length));
         if !self.object.is_in_memory(wanted.clone())
             && let Some(chunk) =
@@ -211,10 +248,10 @@ impl OpenFile {
     }
 }
 
-fn may_match(predicate: &Predicate, chunk: &Chunk) -> bool {
+fn may_match(predicate: &Predicate, chunk: &Chunk, boundaries: Boundaries<'_>) -> bool {
     let (lower, upper) = chunk.bounds.clone().unzip();
     let column = ColumnStatistics { lower, upper, nulls: chunk.nulls, ..ColumnStatistics::default() };
-    pruning::may_match(&predicate.filter, &column, &[])
+    pruning::may_match(&predicate.filter, &column, boundaries)
 }
 
 impl Drop for OpenFile {
@@ -282,6 +319,33 @@ impl ScanFile for OpenFile {
 
     fn deferred_rows(&self, group: usize, first: u64) -> u64 {
         self.steps.get(&group).map_or(0, |steps| steps.deferred_rows(first))
+    }
+
+    fn decoded(&self) -> Option<(usize, &[i32])> {
+        self.decoded.as_ref().map(|decoded| (decoded.groups.len(), &decoded.field_ids[..]))
+    }
+
+    fn select(&self, caller: Caller<'_>, at: usize, boundaries: Boundaries<'_>) -> Result<Option<Selection>, String> {
+        let Some(decoded) = &self.decoded else { return Ok(None) };
+        let (execution, position) = (&*self.execution, decoded.groups[at]);
+        let RowGroup { rows, chunks, .. } = &self.footer.row_groups[position];
+        self.reach(position);
+        let may_pass = |predicate: &Predicate| {
+            let leaf = self.footer.columns.iter().position(|(id, _)| *id == Some(predicate.field_id));
+            leaf.is_none_or(|leaf| may_match(predicate, &chunks[leaf], boundaries))
+        };
+        let count = rows.end - rows.start;
+        if self.skipped.as_ref().is_some_and(|skipped| skipped.range_cardinality(rows.clone()) == count)
+            || !execution.predicates.columns.iter().all(may_pass)
+        {
+            return Ok(None);
+        }
+        let columns = match decoded.cached(execution, position) {
+            Some(columns) => columns,
+            None => execution.scan.io.objects.wait_for(caller, decoded.load(execution, position))?,
+        };
+        let runs = decoded.runs(execution, count as u32, &columns, boundaries);
+        Ok((!runs.is_empty()).then(|| Selection::new(columns, rows.start, self.skipped.clone(), runs)))
     }
 
     /// In a file without checksums, damage shows only as an error of the decoder, which often does not name the file.

@@ -9,6 +9,8 @@ mod aliases;
 pub mod changed_times;
 mod cursor;
 mod data_file;
+mod decoded;
+mod decoding;
 mod deferral;
 mod delete_files;
 mod deletes;

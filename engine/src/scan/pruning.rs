@@ -224,7 +224,7 @@ pub fn may_match(filter: &Filter, column: &ColumnStatistics, boundaries: Boundar
     }
 }
 
-fn all_match(filter: &Filter, column: &ColumnStatistics) -> bool {
+pub fn all_match(filter: &Filter, column: &ColumnStatistics) -> bool {
     let never = |comparison, value| !may_compare(column, comparison, value);
     match filter {
         Filter::And(children) => children.iter().all(|child| all_match(child, column)),

@@ -184,8 +184,8 @@ impl AsyncFileReader for Source {
 
 /// A contiguous part of a file, addressed by offsets in the file.
 pub struct Extent {
-    start: u64,
-    bytes: Bytes,
+    pub start: u64,
+    pub bytes: Bytes,
 }
 
 impl Length for Extent {

@@ -14,6 +14,9 @@ const SEARCH_MAX_BYTES: usize = coldfront_core::regex::SEARCH_MAX_BYTES;
 const SLICE_BYTES: usize = 16 << 20;
 /// The work or the result of some functions can be a thousand times their input.
 const SMALL_SLICE_BYTES: usize = 64 << 10;
+/// Like the casts from text, these functions are usually guarded by a condition on their argument.
+const PARTIAL: &str = "acos asin divide divisor json_items json_keys json_length json_scalar json_values ln log10 power \
+                       remainder sqrt whole_quotient year";
 
 #[repr(u8)]
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,6 +33,7 @@ struct Treatment {
     slice_bytes: usize,
     repeated: usize,
     has_references: bool,
+    is_partial: bool,
 }
 
 /// `constant_bytes` is the length of the second argument, or the largest value if that is not a constant string.
@@ -54,7 +58,9 @@ extern "C" fn cf_treatment(function: Text<'_>, is_compiled: bool, constant_bytes
         _ if multiplies => SMALL_SLICE_BYTES,
         _ => SLICE_BYTES,
     };
-    Treatment { matcher, slice_bytes, repeated: repeated.unwrap_or(0), has_references: is_regex }
+    let is_listed = |rest: &[u8]| rest.starts_with(b"parse_") || PARTIAL.split(' ').any(|it| it.as_bytes() == rest);
+    let is_partial = name.strip_prefix(b"coldfront_").is_some_and(is_listed);
+    Treatment { matcher, slice_bytes, repeated: repeated.unwrap_or(0), has_references: is_regex, is_partial }
 }
 
 #[unsafe(no_mangle)]

@@ -4,6 +4,7 @@
 //! received from here and has not freed, so they arrive as references and boxes. Calls that can fail catch panics.
 
 mod collation;
+mod decoded;
 mod deferred;
 mod file_system;
 mod interrupts;

@@ -33,7 +33,7 @@ enum ScalarKind {
 }
 
 #[repr(C)]
-struct RawScalar<'a> {
+pub(super) struct RawScalar<'a> {
     kind: ScalarKind,
     low: u64,
     high: i64,
@@ -55,7 +55,7 @@ impl<'a> RawScalar<'a> {
     }
 
     /// Returns None for values that cannot be compared.
-    fn value(&self) -> Option<Scalar> {
+    pub(super) fn value(&self) -> Option<Scalar> {
         match self.kind {
             ScalarKind::None => None,
             ScalarKind::Integer => Some(Scalar::Integer(i128::from(self.high) << 64 | i128::from(self.low))),

@@ -77,6 +77,22 @@ struct FetchedValue {
 	Text bytes;
 };
 
+// The values of a decoded column, or the entries of its dictionary.
+struct RawCells {
+	uint64_t number;
+	const_data_ptr_t values;
+	size_t count;
+	// This is null if no value is NULL.
+	const_data_ptr_t validity;
+	bool has_dictionary;
+};
+
+// A call of a function with a column and a constant.
+struct Use {
+	Text function;
+	Text constant;
+};
+
 // Identifies the statement on whose behalf Rust is called, and receives Rust's error.
 struct Call {
 	const atomic<bool> *interrupted;
@@ -101,6 +117,8 @@ struct RustFile;
 struct RustConversions;
 struct RustDeferral;
 struct RustFetched;
+struct RustSelection;
+struct RustColumn;
 struct RustCollator;
 
 extern "C" {
@@ -154,6 +172,22 @@ void cf_deferral_free(RustDeferral *);
 size_t cf_fetched_rows(const RustFetched *);
 bool cf_fetched_value(const RustFetched *, size_t number, FetchedValue *);
 void cf_fetched_free(RustFetched *);
+
+void cf_cursor_note_uses(RustCursor *, column_t, const Use *, size_t);
+ptrdiff_t cf_file_decoded_groups(const RustFile *);
+ptrdiff_t cf_file_decoded_column(const RustFile *, int32_t field_id);
+RustSelection *cf_file_select(Call *, const RustFile *, size_t group, const Scalar *boundaries, size_t);
+RustColumn *cf_selection_column(const RustSelection *, size_t column);
+void cf_selection_restrict(RustSelection *, size_t column, const bool *passes);
+size_t cf_selection_advance(RustSelection *);
+bool cf_selection_has_passed(const RustSelection *, size_t column);
+bool cf_selection_shows_codes(const RustSelection *, size_t column);
+void cf_selection_codes(const RustSelection *, size_t column, sel_t *);
+void cf_selection_positions(const RustSelection *, int64_t *);
+bool cf_selection_values(RustSelection *, size_t column, data_ptr_t, size_t width, validity_t *);
+void cf_selection_free(RustSelection *);
+RawCells cf_column_cells(const RustColumn *);
+void cf_column_free(RustColumn *);
 
 bool cf_allocating(idx_t bytes);
 void cf_freed(idx_t bytes);

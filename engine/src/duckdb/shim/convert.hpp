@@ -113,6 +113,20 @@ inline vector<MultiFileColumnDefinition> ToColumns(const RustScan *scan, size_t 
 	return result;
 }
 
+// The present values of the moving boundaries of some top-N filters.
+struct Boundaries {
+	vector<Value> values;
+	vector<Scalar> scalars;
+
+	explicit Boundaries(const vector<shared_ptr<DynamicFilterData>> &filters) {
+		for (auto &boundary : filters) {
+			lock_guard<mutex> guard(boundary->lock);
+			values.push_back(boundary->initialized ? boundary->filter->constant : Value());
+		}
+		std::transform(values.begin(), values.end(), std::back_inserter(scalars), ToScalar);
+	}
+};
+
 // The nodes borrow from the filters that were added.
 struct Filters {
 	vector<FilterNode> nodes;

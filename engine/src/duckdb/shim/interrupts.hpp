@@ -24,6 +24,8 @@ struct Treatment {
 	size_t repeated;
 	// Each backslash in that argument may stand for the matched text.
 	bool has_references;
+	// The function fails for ordinary values, which a query may have filtered out.
+	bool is_partial;
 };
 
 extern "C" {
@@ -226,7 +228,7 @@ inline void MakeInterruptible(Expression &expression) {
 	}
 	call.function.SetFunctionCallback(Interruptible(std::move(function), treatment.slice_bytes));
 	// DuckDB computes an infallible function for all entries of a dictionary at once, however few rows it was given.
-	if (CopiesLargeConstant(call)) {
+	if (treatment.is_partial || CopiesLargeConstant(call)) {
 		call.function.SetFallible();
 	}
 }

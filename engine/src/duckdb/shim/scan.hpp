@@ -2,6 +2,7 @@
 #pragma once
 
 #include "convert.hpp"
+#include "decoded.hpp"
 #include "duckdb/common/multi_file/multi_file_reader.hpp"
 #include "duckdb/common/multi_file/multi_file_states.hpp"
 #include "duckdb/planner/expression/bound_function_expression.hpp"
@@ -56,15 +57,11 @@ struct RunningList : LazyList {
 	}
 
 	OpenFileInfo GetFile(idx_t index) const override {
-		vector<Value> values;
-		for (auto &boundary : boundaries) {
-			lock_guard<mutex> guard(boundary->lock);
-			values.push_back(boundary->initialized ? boundary->filter->constant : Value());
-		}
-		vector<Scalar> scalars;
-		std::transform(values.begin(), values.end(), std::back_inserter(scalars), ToScalar);
+		Boundaries current(boundaries);
 		RustFile *next = nullptr;
-		Invoke(context, [&](Call *call) { next = cf_cursor_next(call, cursor.get(), scalars.data(), scalars.size()); });
+		Invoke(context, [&](Call *call) {
+			next = cf_cursor_next(call, cursor.get(), current.scalars.data(), current.scalars.size());
+		});
 		if (!next) {
 			return OpenFileInfo();
 		}
@@ -82,6 +79,8 @@ struct BoundList : LazyList {
 	std::shared_ptr<RustScan> scan;
 	std::shared_ptr<RustDeferral> deferral;
 	vector<DeferredColumn> deferred;
+	// The functions and the constants with which the query calls them, for the columns that it uses in no other way.
+	map<column_t, vector<pair<string, string>>> uses;
 
 	// Offers an execution the deferred columns that have not gained a filter from a join.
 	void Defer(const TableFunctionInitInput &input, RunningList &list) const {
@@ -112,6 +111,13 @@ struct BoundList : LazyList {
 			list->cursor.reset(cf_scan_start(call, scan.get(), filters.nodes.data(), filters.nodes.size(),
 			                                 columns.data(), columns.size()));
 		});
+		for (auto &[column, calls] : uses) {
+			vector<Use> borrowed;
+			for (auto &[function, constant] : calls) {
+				borrowed.push_back({Borrow(function), Borrow(constant)});
+			}
+			cf_cursor_note_uses(list->cursor.get(), column, borrowed.data(), borrowed.size());
+		}
 		return unique_ptr<MultiFileList>(list.release());
 	}
 	unique_ptr<NodeStatistics> GetCardinality(ClientContext &) const override {
@@ -168,6 +174,9 @@ struct TableReader : MultiFileReader {
 	                                        const OpenFileInfo &info, idx_t index,
 	                                        const MultiFileBindData &bind_data) override {
 		auto file = std::move(ScanFileInfo::Of(info)->unopened);
+		if (cf_file_decoded_groups(file.get()) >= 0) {
+			return make_shared_ptr<DecodedReader>(info, file, bind_data.reader_bind.schema);
+		}
 		try {
 			auto reader = MultiFileReader::CreateReader(context, state, info, index, bind_data);
 			for (auto &column : reader->columns) {
@@ -222,8 +231,20 @@ struct TableReader : MultiFileReader {
 					data.expressions[position] = ToPlace(file.get(), std::move(data.expressions[position]));
 				}
 			}
+			if (data.reader->GetReaderType() == DecodedReader::TYPE) {
+				CompleteReader(data.reader->Cast<DecodedReader>(), data, state);
+			}
 		}
 		return result;
+	}
+
+	static void CompleteReader(DecodedReader &reader, const MultiFileReaderData &data, MultiFileGlobalState &state) {
+		reader.boundaries = state.file_list.Cast<RunningList>().boundaries;
+		reader.is_returned.assign(reader.column_ids.size(), state.projection_ids.empty());
+		for (auto position : state.projection_ids) {
+			ExpressionIterator::VisitExpression<BoundReferenceExpression>(
+			    *data.expressions[position], [&](auto &reference) { reader.is_returned[reference.index] = true; });
+		}
 	}
 
 	// Makes the deferred columns of a file NULL. Returns the wanted columns, with the row numbers instead of the places.

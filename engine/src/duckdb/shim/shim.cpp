@@ -6,6 +6,7 @@
 
 #include "aggregates.hpp"
 #include "barrier.hpp"
+#include "constant_keys.hpp"
 #include "deferral.hpp"
 #include "duckdb/catalog/catalog_entry/table_function_catalog_entry.hpp"
 #include "duckdb/execution/executor.hpp"
@@ -15,6 +16,7 @@
 #include "duckdb/parallel/event.hpp"
 #include "extremes.hpp"
 #include "interrupts.hpp"
+#include "members.hpp"
 #include "memory.hpp"
 #include "numbers.hpp"
 #include "portions.hpp"
@@ -38,7 +40,9 @@ extern "C" bool cf_install(duckdb_database database, RustFileSystem *file_system
 		OptimizerExtension optimizer;
 		optimizer.optimize_function = [](OptimizerExtensionInput &input, unique_ptr<LogicalOperator> &plan) {
 			ReplaceAggregates(input.context, plan);
+			UseFinder().Apply(*plan);
 			DeferColumns(input.optimizer.binder, plan);
+			CollapseKeys(*plan);
 			CompleteBarriers(*plan);
 			MakeInterruptible(*plan);
 			LimitChunksOfQuery(plan);

@@ -14,6 +14,7 @@ mod float;
 mod integer;
 mod interval;
 mod json;
+mod json_excerpts;
 mod json_keys;
 mod json_members;
 mod json_path;
@@ -34,7 +35,9 @@ mod text;
 mod time;
 mod total;
 
+pub use json_excerpts::{needed_members, write_excerpt};
 pub(super) use json_members::forget as forget_documents;
+pub(super) use time::common_bucket;
 
 use super::{Connection, Error};
 

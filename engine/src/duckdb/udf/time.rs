@@ -18,15 +18,41 @@ thread_local! {
     static LAST: RefCell<(String, Zone)> = RefCell::default();
 }
 
+unsafe extern "C" {
+    fn cf_truncate_at_once(function: ffi::duckdb_scalar_function);
+}
+
 pub(super) fn register(c: &Connection) -> Result<(), Error> {
     let text = <&str>::logical;
     scalar::add(c, c"coldfront_local", &[Timestamptz::logical, text], Timestamp::logical, local)?;
     scalar::add(c, c"coldfront_moment", &[Timestamp::logical, text], Timestamptz::logical, moment)?;
-    scalar::add(c, c"coldfront_date_trunc", &[Timestamptz::logical, text, text], Timestamptz::logical, truncate)?;
+    let (time, at_once) = (Timestamptz::logical, cf_truncate_at_once);
+    scalar::add_adjusted(c, c"coldfront_date_trunc", &[time, text, text], time, truncate, None, &[at_once])?;
     function!(c, c"coldfront_to_timestamp", |seconds: f64| -> Timestamptz { from_seconds(seconds) });
     function!(c, c"coldfront_date_bin", |stride: i64, micros: i64, origin: i64| -> i64 { bin(stride, micros, origin) });
     function!(c, c"coldfront_in_range", |micros: i64| -> i64 { in_range(Some(micros)) });
     Ok(())
+}
+
+#[inline]
+fn with_zone<T>(text: &str, work: impl FnOnce(&Zone) -> T) -> Result<T, String> {
+    LAST.with_borrow_mut(|(known, zone)| {
+        if known != text {
+            *zone = Zone::parse(text).ok_or("invalid time zone data")?;
+            text.clone_into(known);
+        }
+        Ok(work(zone))
+    })
+}
+
+/// Returns what `coldfront_date_trunc` gives for all of some instants, if they are in one bucket.
+pub fn common_bucket(times: &[i64], unit: &str, zone: &str) -> Option<i64> {
+    let (first, last, unit) = (*times.first()?, times.last()?, Unit::named(unit)?);
+    let Bucket { instants, start } = with_zone(zone, |zone| Bucket::around(first, unit, zone)).ok()?;
+    let (from, length) = (instants.start, instants.end.checked_sub(instants.start)?);
+    // The sign is set for a time outside. Unlike comparisons of 64 bits, this is vectorized for any processor.
+    let outside = |at: &i64| at.wrapping_sub(from) | (length - 1).wrapping_sub(at.wrapping_sub(from));
+    (instants.contains(last) && times.iter().fold(0, |signs, at| signs | outside(at)) >= 0).then_some(start)
 }
 
 /// Maps the times in the first argument. The last one is a time zone, which is constant and long, so it is examined once
@@ -54,16 +80,7 @@ unsafe fn in_zone<F: FnMut(&Zone, i64) -> i64>(
                 (begin(constant(1))?, constant(ffi::duckdb_data_chunk_get_column_count(input) - 1));
             let (times, mut out) =
                 (Column::<i64>::new(ffi::duckdb_data_chunk_get_vector(input, 0)), Writer::new(output));
-            LAST.with_borrow_mut(|(known, zone)| {
-                if known != text {
-                    *zone = Zone::parse(text).ok_or("invalid time zone data")?;
-                    text.clone_into(known);
-                }
-                for row in 0..rows {
-                    out.set(row, times.get(row).map(|at| convert(zone, at)));
-                }
-                Ok(())
-            })
+            with_zone(text, |zone| (0..rows).for_each(|row| out.set(row, times.get(row).map(|at| convert(zone, at)))))
         })
     }
 }

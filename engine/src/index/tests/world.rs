@@ -60,7 +60,12 @@ pub fn range(low: i64, high: i64) -> Range {
 
 fn objects(directory: &Path) -> Arc<Objects> {
     let lake = Lake { warehouse: directory.display().to_string(), catalog_uri: EMBEDDED.into(), ..Lake::default() };
-    let cache = Cache::new(&CacheSettings { memory_mb: 16, directory: directory.join("cache"), disk_mb: 0 });
+    let cache = Cache::new(&CacheSettings {
+        memory_mb: 16,
+        directory: directory.join("cache"),
+        disk_mb: 0,
+        columns: Default::default(),
+    });
     let stores = Arc::new(Stores::new(&lake, Profile::Interactive));
     Objects::new(&lake, stores, Arc::new(cache), runtime::handle().clone())
 }
