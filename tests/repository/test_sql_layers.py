@@ -22,6 +22,9 @@ table/lake_columns.sql: _follow_vector_column
 table/real_tables.sql: _discard_first_pass _follow_sort_columns _follow_time_column _follow_vector_column
 table/real_tables.sql: _invalidate_attempts _note_former_lifecycle
 
+# The condition by which a table is dumped is declared with it, and only pg_dump runs it.
+schema/publishing.sql: _dumped_locations
+
 # The commands on a table accept every kind, and hand a tiered table over or refuse it.
 table/adopt.sql: _refuse_row_tiers
 table/iceberg_tables.sql: _drop_row_tiers _refuse_row_tiers _row_tiered_parts _untier
