@@ -26,6 +26,10 @@ DECLARE
 BEGIN
     PERFORM coldfront._check_new_location(p_caller, p_url);
     v_survey := coldfront._survey_location(p_url);
+    -- The location would otherwise be named under an identity that a clone is about to lose.
+    IF coldfront._has_moved() AND NOT p_is_dry_run AND NOT p_takes_over THEN
+        PERFORM coldfront._yield_if_clone();
+    END IF;
     INSERT INTO coldfront.publish_location (url, root, named_on, named_in, moved_to, mount)
     VALUES (p_url, v_survey ->> 'root', coldfront._server_id(), coldfront._database_oid(), coldfront._new_place(),
             coldfront._lister_id())
