@@ -77,9 +77,9 @@ twin-once: install ## the same in the modes of CI; VERSION=; also twin-canaries
 	@$(ON_VERSION) CATALOG=embedded ops/dev/twin.sh --once
 twin-canaries: install
 	@for mode in $(or $(MODE),all xmin zero); do CATALOG=embedded MODE=$$mode ops/dev/twin.sh --canaries || exit; done
-twin-background: install ## the twin scripts beside drains, passes and maintenance; MODE= COLUMN_CACHE_KB=
+twin-background: install ## the twin scripts beside maintenance; MODE= COLUMN_CACHE_KB=
 	@CATALOG=embedded MODE=$(MODE) ops/dev/twin.sh --background
-fuzz: install ## compare random statements with a heap table; SEED= COLUMN_CACHE_KB=; see tests/fuzz/README.md
+fuzz: install ## compare random statements with a heap table; SEED= COLUMN_CACHE_KB=
 	@ops/dev/test-tools.sh && .local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KIND),--kind $(KIND)) $(if $(KEY),--key $(KEY)) $(if $(BACKGROUND),--background) $(if $(CATALOG),--catalog $(CATALOG))
 model: deps ## model-check the write lock and the commit protocol
 	@source ops/dev/env.sh && use_compiler_wrapper && cargo test --locked --release --workspace --test model --test commit_model -- --ignored --nocapture

@@ -165,11 +165,14 @@ def test_an_omission_follows_a_rename_before_the_first_export(place):
     after(db, lake, "ALTER TABLE t RENAME secret TO other; UPDATE t SET n = 1", "SELECT id, n FROM t")
 
 
-def test_an_omission_between_two_renames_needs_no_export(place):
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+def test_an_omission_between_two_renames_needs_no_export(place, is_rebuilt):
     db, lake = place
     db.execute(f"CREATE TABLE t AS SELECT 1 AS id, 1::numeric AS n, '{SECRET}' AS former")
     publish(db, lake, "t", HOURLY)
     db.execute("ALTER TABLE t RENAME former TO secret; UPDATE t SET n = 'NaN'")
+    if is_rebuilt:
+        db.execute("CREATE TABLE new AS SELECT id, secret, n FROM t; DROP TABLE t; ALTER TABLE new RENAME TO t")
     fails(db, f"CALL coldfront.publish(%s, '{{t}}', {HOURLY}, {OMIT})", "22003", params=[lake])
     after(db, lake, "ALTER TABLE t RENAME secret TO other; UPDATE t SET n = 1", "SELECT id, n FROM t")
 

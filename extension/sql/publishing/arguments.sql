@@ -174,20 +174,24 @@ CREATE OR REPLACE FUNCTION coldfront._note_column(p_state jsonb, p pg_attribute,
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_state jsonb := coalesce(p_state, '{"definition": {"columns": []}, "leaves": [], "merges": []}');
-    v_table jsonb := coalesce(v_state #> '{definition,relation}', to_jsonb(p.attrelid::bigint));
-    v_key   jsonb := CASE WHEN v_table::bigint IN (p.attrelid::bigint, 0) THEN jsonb_build_object('number', p.attnum)
-                          ELSE jsonb_build_object('name', p.attname) END;
-    v_all   jsonb := v_state #> '{definition,columns}';
+    v_key   jsonb := jsonb_build_object('number', p.attnum);
+    v_all   jsonb;
 BEGIN
+    -- Only the names tell which columns of a rebuilt table succeed the former ones. The number 0 matches no column.
+    SELECT coalesce(jsonb_agg(c || jsonb_build_object('number', coalesce(attnum, 0),
+                                                      'name', coalesce(attname::text, c ->> 'name')) ORDER BY n), '[]')
+      INTO v_all
+      FROM jsonb_array_elements(v_state #> '{definition,columns}') WITH ORDINALITY AS e (c, n)
+      LEFT JOIN pg_attribute ON attrelid = p.attrelid AND attnum > 0 AND NOT attisdropped
+       AND CASE WHEN (v_state #>> '{definition,relation}')::oid IN (p.attrelid, 0) THEN attnum = (c ->> 'number')::int
+                ELSE attname = c ->> 'name' END;
     IF NOT v_all @> jsonb_build_array(v_key) THEN
         v_all := v_all || (v_key || jsonb_build_object('name', p.attname));
     END IF;
-    RETURN v_state || jsonb_build_object('definition', jsonb_build_object('relation', v_table, 'columns', ARRAY(
-        SELECT CASE WHEN p_forgets_scale AND c @> v_key THEN c - 'scale' ELSE c END
-               || coalesce((SELECT jsonb_build_object('name', attname) FROM pg_attribute
-                             WHERE (attrelid, attnum) = (p.attrelid, (c ->> 'number')::int) AND NOT attisdropped
-                               AND v_key ? 'number'), '{}')
-          FROM jsonb_array_elements(v_all) AS c)));
+    RETURN v_state || jsonb_build_object('definition', jsonb_build_object(
+        'relation', p.attrelid::bigint,
+        'columns', ARRAY(SELECT CASE WHEN p_forgets_scale AND c @> v_key THEN c - 'scale' ELSE c END
+                           FROM jsonb_array_elements(v_all) AS c)));
 END
 $$;
 

@@ -28,7 +28,8 @@ BEGIN
     v_survey := coldfront._survey_location(p_url);
     -- The location would otherwise be named under an identity that a clone is about to lose.
     IF coldfront._has_moved() AND NOT p_is_dry_run AND NOT p_takes_over THEN
-        PERFORM coldfront._yield_if_clone();
+        PERFORM coldfront._error_of('SELECT coldfront._compare_marks(coldfront._owner_id())', '10 seconds')
+          WHERE coldfront._leaves_marks();
     END IF;
     INSERT INTO coldfront.publish_location (url, root, named_on, named_in, moved_to, mount)
     VALUES (p_url, v_survey ->> 'root', coldfront._server_id(), coldfront._database_oid(), coldfront._new_place(),
@@ -156,6 +157,8 @@ BEGIN
     v_tables := v_tables || ARRAY(SELECT coldfront._choose_types(p_caller, v_url, coalesce(p_types, '{}')));
     UPDATE coldfront.publish_table SET every = p_every WHERE url = v_url AND p_every IS NOT NULL;
     IF p_is_dry_run THEN
+        UPDATE coldfront.publish_table AS t
+           SET choices = coldfront._present_choices(t, coldfront._published_relation(t)) WHERE id = ANY (v_tables);
         RAISE SQLSTATE 'CFPUB' USING DETAIL = (SELECT coalesce(jsonb_agg(to_jsonb(t) - 'state' - 'metadata'), '[]')
                                                  FROM coldfront.publish_table AS t WHERE id = ANY (v_tables));
     END IF;

@@ -116,13 +116,6 @@ CREATE OR REPLACE FUNCTION coldfront._carry_locations(p_former_server text) RETU
      WHERE named_on = p_former_server || ' ' || coldfront._place();
 $$;
 
--- Gives a clone its new identity now, if the marks of its original are there, and not in the background.
-CREATE OR REPLACE FUNCTION coldfront._yield_if_clone() RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._error_of('SELECT coldfront._lock_marks(), coldfront._compare_marks(coldfront._owner_id())',
-                               '10 seconds') WHERE coldfront._leaves_marks();
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._claim_location(p_url text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -135,7 +128,8 @@ BEGIN
               requested + 1)
      WHERE url = p_url;
     -- A clone that replaces its original would otherwise yield to that one's last marks later, and lose its claim.
-    PERFORM coldfront._yield_if_clone();
+    PERFORM coldfront._error_of('SELECT coldfront._lock_marks(), coldfront._compare_marks(coldfront._owner_id())',
+                                '10 seconds') WHERE coldfront._leaves_marks();
     PERFORM coldfront._carry_locations(v_server);
     UPDATE coldfront.publish_location SET named_on = coldfront._server_id() WHERE is_claimed AND named_on = v_server;
 END
