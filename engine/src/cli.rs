@@ -11,9 +11,8 @@ use coldfront_core::config::{
 };
 use coldfront_core::machine::Machine;
 
-use crate::catalog::NEVER_EXPIRES;
-
 use crate::cache::ColumnSettings;
+use crate::catalog::NEVER_EXPIRES;
 
 const EXAMPLES: &str = "\
 Examples:

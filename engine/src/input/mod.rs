@@ -96,16 +96,15 @@ enum Part {
 impl Input {
     /// Creates an input that is read once, while it arrives.
     pub fn streamed(number: u64, spill: Arc<Spill>) -> Arc<Self> {
-        Self::new(
-            number,
-            spill,
-            Content::Streamed { queue: VecDeque::new(), bytes: 0, room: QUEUE_BYTES, taken: false },
-        )
+        Self::queued(number, spill, QUEUE_BYTES)
     }
 
     /// Like [`Self::streamed`], with more memory. Only jobs of which few run at a time may use it.
     pub fn deeply_queued(number: u64, spill: Arc<Spill>) -> Arc<Self> {
-        let room = DEEP_QUEUE_BYTES;
+        Self::queued(number, spill, DEEP_QUEUE_BYTES)
+    }
+
+    fn queued(number: u64, spill: Arc<Spill>, room: usize) -> Arc<Self> {
         Self::new(number, spill, Content::Streamed { queue: VecDeque::new(), bytes: 0, room, taken: false })
     }
 

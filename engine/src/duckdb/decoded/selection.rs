@@ -227,20 +227,24 @@ impl Selection {
 
     /// Writes the values of the chunk, and if the column has NULLs, a bit for each that is not.
     pub fn values(&mut self, column: usize, output: &mut [u8], validity: &mut [u64]) {
-        let (width, mut places) = (self.width(column), std::mem::take(&mut self.scratch));
-        places.resize(self.count, 0);
-        self.codes(column, &mut places);
-        let stored = &self.columns[column];
-        match self.range().filter(|_| !stored.has_dictionary()) {
-            Some(rows) => output.copy_from_slice(&stored.values.bytes()[rows.start * width..rows.end * width]),
-            None => stored.values.gather(&places, output),
+        let (width, stored) = (self.width(column), &self.columns[column]);
+        if let Some(rows) = self.range().filter(|_| !stored.has_dictionary()) {
+            output.copy_from_slice(&stored.values.bytes()[rows.start * width..rows.end * width]);
+        } else if !stored.has_dictionary() {
+            stored.values.gather(self.chunk(), output);
+        } else {
+            let mut codes = std::mem::take(&mut self.scratch);
+            codes.resize(self.count, 0);
+            self.codes(column, &mut codes);
+            stored.values.gather(&codes, output);
+            self.scratch = codes;
         }
+        let places = if stored.has_dictionary() { &self.scratch } else { self.chunk() };
         if let Some(bits) = &stored.validity {
             for (word, some) in validity.iter_mut().zip(places.chunks(u64::BITS as usize)) {
                 *word = some.iter().rfold(u64::MAX, |word, at| word << 1 | u64::from(bits.value(*at as usize)));
             }
         }
-        self.scratch = places;
     }
 }
 
