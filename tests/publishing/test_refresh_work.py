@@ -25,7 +25,9 @@ RARELY = "every => '1 hour'"
 
 @pytest.fixture(scope="module")
 def site(bucket_store):
-    with Bare(SCRATCH / f"refresh-work-{os.getpid()}", autovacuum="off") as made:
+    # A refresh exports again the rows that a drain, a pass or a compaction has moved, so none runs unless a test starts it.
+    settings = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.auto_maintenance": "off"}
+    with Bare(SCRATCH / f"refresh-work-{os.getpid()}", **settings) as made:
         yield made
 
 
