@@ -78,8 +78,8 @@ class Round:
             view, definition = Selects(random.Random(f"{self.seed}/view/{at}"), functions, self.views, is_view=True).view(f"view{at}")
             try:
                 self.dataset.create_view(view.name, definition)
-            except (psycopg.errors.GroupingError, psycopg.errors.InvalidColumnReference):
-                continue  # PostgreSQL rejects a few combinations of keys.
+            except (psycopg.errors.GroupingError, psycopg.errors.InvalidColumnReference, psycopg.errors.UndefinedFunction):
+                continue  # PostgreSQL rejects a few combinations of keys, and of the types of operands.
             self.views.append(view)
             self.definitions[view.name] = definition
         self.sources = {"generator": enumerate(self.generated()), "sqlsmith": enumerate(smith.queries(bare, self.seed))}
