@@ -1,4 +1,4 @@
-"""Reads the table of functions that are pushed down. As a program, it rewrites the page of the manual that lists them."""
+"""Reads the table of functions that are pushed down. The manual lists them, through ops/dev/reference."""
 
 from __future__ import annotations
 
@@ -8,13 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs/reference/pushdown-functions.md"
-INTRODUCTION = """# Functions that are pushed down
-
-This page is generated from `extension/src/deparse/functions.txt`. \
-[Pushdown](pushdown.md#expressions) describes the comparisons, and the restrictions on patterns, units and formats. \
-Types have their internal names, such as `float8`, and `_text` is `text[]`.
-"""
 REQUIREMENTS = {
     "deterministic": "a deterministic collation",
     "orderable": "a type that the engine can sort",
@@ -87,8 +80,8 @@ def without_special_cases(found: list[Entry]) -> list[Entry]:
     return [entry for entry in found if entry in general or (entry.signature, entry.syntax) not in covered]
 
 
-def page() -> str:
-    lines = [INTRODUCTION]
+def tables() -> str:
+    lines = []
     for section, members in itertools.groupby(without_special_cases(entries()), lambda entry: entry.section):
         rows: dict[tuple[str, str], list[str]] = {}
         for entry in members:
@@ -98,11 +91,7 @@ def page() -> str:
         examples: dict[tuple[str, str], list[str]] = {}
         for (example, required), overloads in rows.items():
             examples.setdefault((f"`{'; '.join(overloads)}`" if any(overloads) else "", required), []).append(f"`{example}`")
-        lines += [f"## {section}\n", "| Examples | Arguments |", "|---|---|"]
+        lines += [f"### {section}\n", "| Examples | Arguments |", "|---|---|"]
         lines += [f"| {', '.join(alike)} | {types}{required and f', with {required}'} |" for (types, required), alike in examples.items()]
         lines.append("")
     return "\n".join(lines)
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page())

@@ -258,7 +258,3 @@ def test_a_prepared_statement_sees_a_new_enum_label_in_its_place(db):
     with db.transaction():
         db.execute("ALTER TYPE size ADD VALUE 'xl'")
         assert db.execute("EXECUTE sizes").fetchall() == [("lms", "s")]
-
-
-def test_the_manual_lists_the_table():
-    assert function_table.PAGE.read_text() == function_table.page(), "run tests/lib/function_table.py"

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from . import features, functions, metrics, programs, settings, table_options, views
+from . import features, functions, metrics, programs, pushdown, settings, table_options, views
 from .product import Product
 
 ALL: list[Callable[[Product], dict[str, str]]] = [
@@ -13,6 +13,7 @@ ALL: list[Callable[[Product], dict[str, str]]] = [
     programs.blocks,
     features.blocks,
     metrics.blocks,
+    pushdown.blocks,
 ]
 
 
