@@ -1,4 +1,4 @@
-# Adds a Trino coordinator and two workers to compose.yml. docs/guides/trino.md shows how to create the views.
+# Adds a Trino coordinator and two workers to compose.yml. docs/guides/publishing.md shows how to create the views.
 #   docker compose -f docker/compose.yml -f docker/compose.trino.yml up --build --wait
 #   docker compose -f docker/compose.yml -f docker/compose.trino.yml exec trino trino
 # The catalog files are those that coldfront.trino_setup() returns for that server.

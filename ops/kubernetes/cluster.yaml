@@ -1,4 +1,4 @@
-# A primary and a standby under CloudNativePG, with the default warehouse. docs/guides/kubernetes.md lists what to
+# A primary and a standby under CloudNativePG, with the default warehouse. docs/guides/install.md lists what to
 # create first. Replace the extension's image. An existing cluster must keep the coldfront.warehouse that it has.
 apiVersion: postgresql.cnpg.io/v1
 kind: Cluster

@@ -1,4 +1,4 @@
-# Removes the offloaded objects that no server and no backup of cluster.yaml needs. See docs/guides/kubernetes.md.
+# Removes the offloaded objects that no server and no backup of cluster.yaml needs. See docs/guides/install.md.
 # Before you apply it:
 # * Set enableSuperuserAccess: true in the Cluster, which creates the secret coldfront-superuser.
 # * Create the secret coldfront-s3-expiry like coldfront-s3, but with a key that may also delete.

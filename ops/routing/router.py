@@ -1,6 +1,6 @@
 """A client that reads its own writes on any server, with nothing but libpq's multi-host connection strings and watermark tokens.
 
-docs/guides/routing.md explains it. For brevity, every call opens its own connections; an application would keep a pool for each host.
+docs/guides/replication.md explains it. For brevity, every call opens its own connections; an application would keep a pool for each host.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ JDBC = Path("/usr/share/java/postgresql.jar")
 def bare() -> Iterator[Bare]:
     with Bare(SCRATCH / f"clients-{os.getpid()}", fsync="off") as made:
         with made.connect() as db:
-            # As docs/guides/catalogs.md has it.
+            # As docs/guides/shared-lakes.md has it.
             db.execute("CREATE ROLE etl LOGIN")
             db.execute("GRANT USAGE ON SCHEMA coldfront_catalog TO etl")
             db.execute("GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA coldfront_catalog TO etl")

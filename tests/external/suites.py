@@ -32,7 +32,7 @@ SUITES = {
         "ops/dev/recovery-tools.sh && " + PYTHON + " tests/external/backups/with_real_tools.py [--only {ONLY}] --seed {SEED}",
     ),
     "clients": Suite(
-        "Runs the tools of docs/reference/tools.md that a package registry has.",
+        "Runs the tools of docs/guides/schema-changes.md that a package registry has.",
         f"ops/dev/test-tools.sh && ops/dev/client-tools.sh && {PYTEST} tests/external/clients/with_*.py"
         " tests/routes/test_block_ranges.py tests/interop/test_orms.py tests/interop/test_pooler.py",
     ),

@@ -128,7 +128,7 @@ class World:
             raise Violation("\n".join(self.log))
 
     def limit(self, server: Server, action: str) -> str | None:
-        """Names the limit of docs/operations/copies.md or docs/internals/copies.md that lets a copy act as the original."""
+        """Names the limit of docs/operations/backup.md or docs/internals/copies.md that lets a copy act as the original."""
         if server.has_moved:
             return None
         if server.blind_since:

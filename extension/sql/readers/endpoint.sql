@@ -1,5 +1,5 @@
 -- What the clients of coldfront-endpoint see of the embedded catalog and of the published tables. See
--- docs/guides/endpoint.md.
+-- docs/guides/publishing.md.
 --
 -- The program logs in as its client, and calls the three functions that are SECURITY DEFINER. They need that to read
 -- the catalog and to ask the engine. They are safe because they change nothing, check the privileges of the session's

@@ -1,4 +1,4 @@
--- Trino's configuration for this lake, and its views of tiered tables. See docs/guides/trino.md.
+-- Trino's configuration for this lake, and its views of tiered tables. See docs/guides/publishing.md.
 
 -- Returns the parts of the lake's configuration that are no secret.
 -- It is SECURITY DEFINER because they are stored with the credentials.

@@ -84,7 +84,7 @@ def start_server(machine: Machine, warehouse: str) -> Container:
 
 @pytest.mark.parametrize("warehouse, user", [("s3", None), ("directory", "postgres")])
 def test_the_units_archive_and_compact(warehouse, user):
-    """The cases are the two procedures of docs/operations/services.md."""
+    """The cases are the two procedures for systemd in docs/operations/maintenance.md."""
     # Only these two schedules differ from the packaged file.
     config = re.sub(r"^(schedule|compact) = .*", r'\1 = "*/2 * * * * *"', (image("coldfront")[0] / CONFIG[1:]).read_text(), flags=re.MULTILINE)
     with Machine(f"units-{warehouse}", "server", "seaweedfs") as machine:

@@ -1,7 +1,7 @@
 //! Stores what an Iceberg list lacks: the bounds of an array, and elements such as an infinite date.
 //!
 //! The trailer follows the array's own elements in the same list, so it survives when another engine rewrites the row.
-//! Each of its elements is one bit, which is 0 if the element is NULL. `docs/reference/types.md` describes the format.
+//! Each of its elements is one bit, which is 0 if the element is NULL. `docs/internals/data-files.md` has the format.
 
 use std::collections::BTreeMap;
 
