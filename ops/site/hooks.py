@@ -1,7 +1,7 @@
 """Adapts MkDocs to a manual that is written to be read in the repository.
 
 The site has the layout of the repository, so every relative link stays as it is. It contains docs/, and the files that
-can be reached by links from the README. The navigation follows the index in docs/README.md.
+can be reached by links from the README. The navigation follows the index in docs/README.md, and omits the internals.
 """
 
 # MkDocs is installed only in the environment of the site, so its types are not available to the type checker.
@@ -17,9 +17,10 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = "docs/README.md"
+INTERNALS = "docs/internals/"
 PROJECT = ["CHANGELOG.md", "SECURITY.md", "CONTRIBUTING.md"]
 # A search for a setting or a function should find its definition first. The first matching beginning of a path applies.
-SEARCH_WEIGHTS = {"docs/reference/settings": 4, "docs/reference/": 1.5, "docs/internals/": 0.3, "docs/": 1, "README.md": 1, "": 0.2}
+SEARCH_WEIGHTS = {"docs/reference/settings": 4, "docs/reference/": 1.5, INTERNALS: 0.3, "docs/": 1, "README.md": 1, "": 0.2}
 CODE = r"(?s:```.*?```)|`[^`\n]*`"
 LINK = re.compile(rf"{CODE}|\[(?P<text>(?:[^\[\]`]|`[^`\n]*`)*)\]\((?P<path>(?![a-z]+:)[^)\s#]+)[^)\s]*\)")
 
@@ -51,7 +52,7 @@ def navigation(pages: list[str]) -> list[dict[str, Any]]:
     def entries(text: str) -> list[dict[str, str]]:
         new = []
         for title, page in links(INDEX, text):
-            if page in pages and page.startswith("docs/") and page not in listed:
+            if page in pages and page.startswith("docs/") and not page.startswith(INTERNALS) and page not in listed:
                 listed.add(page)
                 new.append({title[0].upper() + title[1:]: page})
         return new

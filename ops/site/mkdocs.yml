@@ -9,6 +9,9 @@ extra_css: [style.css]
 extra:
   homepage: index.html
 
+# These pages are reached by links and by the search.
+not_in_nav: /docs/internals/
+
 validation:
   omitted_files: warn
   absolute_links: warn

@@ -63,9 +63,10 @@ def test_the_pages_keep_their_structure(site):
         assert structure(article) == structure(reference.render((REPO / page).read_text())), page
 
 
-def test_each_page_is_in_the_navigation_and_in_the_search(site):
+def test_each_page_is_in_the_search_and_all_but_the_internals_are_in_the_navigation(site):
     expected = {str(html_of(page)) for page in PAGES}
-    assert expected <= set(re.findall(r'<a href="([^"#]+)" class="md-nav__link', (site / "index.html").read_text()))
+    internals = {page for page in expected if page.startswith("docs/internals/")}
+    assert expected - set(re.findall(r'<a href="([^"#]+)" class="md-nav__link', (site / "index.html").read_text())) == internals
     assert expected <= {entry["location"] for entry in json.loads((site / "search/search_index.json").read_text())["docs"]}
 
 
