@@ -25,7 +25,7 @@ from stack import REPO, SeaweedFS, Stack, wait_until
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
-PAGE = REPO / "docs/operations/moving.md"
+PAGE = REPO / "docs/guides/shared-lakes.md"
 TABLES = ["plain", "recent", "events"]
 COLUMNS = "id bigint, ts timestamptz, v text"
 MONTHS = ["2025-01-01", "2025-02-01", "2025-03-01"]

@@ -317,10 +317,13 @@ def test_files_in_an_object_store(own_stack):
 
 def test_the_examples_of_the_guide(site, endpoint):
     def example(part: str) -> str:
-        (text,) = [block.text for block in blocks(REPO / "docs/guides/endpoint.md") if part in block.text]
-        return text.replace("http://127.0.0.1:8181/app", endpoint.url).replace("/srv/lake", f"{site.run_dir}/guide")
+        (text,) = [block.text for block in blocks(REPO / "docs/guides/publishing.md", "The REST endpoint") if part in block.text]
+        return text.replace("http://127.0.0.1:8181/app", endpoint.url)
 
     with site.connect() as db:
+        # The guide publishes its table in a bucket. A directory needs no key.
+        db.execute("CREATE TABLE orders (id bigint, customer text); INSERT INTO orders VALUES (1, 'ada')")
+        db.execute(f"CALL coldfront.publish('{site.run_dir}/guide', tables => '{{orders}}')")
         for statement in example("CREATE ROLE").split(";\n"):
             db.execute(statement)
         expected = db.execute("TABLE orders").fetchall()

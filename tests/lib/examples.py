@@ -56,8 +56,8 @@ def blocks(page: Path, section: str | None = None) -> list[Block]:
     return found
 
 
-def examples(page: Path) -> list[Block]:
-    return [block for block in blocks(page) if block.is_example and not block.reason_not_run]
+def examples(page: Path, section: str | None = None) -> list[Block]:
+    return [block for block in blocks(page, section) if block.is_example and not block.reason_not_run]
 
 
 def matches(documented: str, printed: str) -> bool:
@@ -89,6 +89,7 @@ class Terminal:
         for placeholder, value in self.placeholders.items():
             script = script.replace(placeholder, value)
         assert "example.com" not in script, f"{example.location}: the test must replace this host with one of its own"
+        assert "_secret_identity(" not in script, f"{example.location}: the test must not use this machine's identity"
         options = self.server.run_as()
         options["env"] |= {"PGHOST": "127.0.0.1", "PGPORT": str(self.server.port), "PGUSER": self.server.user, "PGDATABASE": self.database}
         options["env"]["PATH"] = f"{PG_HOME / 'bin'}:/usr/bin:/bin"

@@ -1,7 +1,7 @@
 """The examples in the README and the manual work and print what the pages show. lib/examples.py describes their format.
 
-The pages in TUTORIALS run from top to bottom, each in a new database. The section "Example" of a page on operations
-runs on the table of the guide to tiering. Of the remaining blocks, only those that both create and drop a table are run.
+The pages in TUTORIALS run from top to bottom, each in a new database, apart from the sections in APART. A section of a page
+on operations whose heading begins with "Example: " runs on the table of the guide to tiering.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import itertools
 import os
 import re
 from contextlib import suppress
-from dataclasses import replace
 
 import pytest
 from bare import Bare
@@ -26,18 +25,17 @@ from stored import RELEASES
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 
 README, GUIDES = REPO / "README.md", REPO / "docs/guides"
-ARCHIVER = REPO / "docs/operations/archiver.md"
-TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), ARCHIVER, REPO / "docs/operations/services.md", REPO / "docs/reference/pushdown.md"]
-WITH_OWN_TEST = {"README.md", "archiver.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "offloading.md", "replica.md"}
-WITH_OWN_TEST |= {"kubernetes.md", "publishing.md"}
-WITH_OWN_TEST |= {"containers.md"}  # This belongs to `make test-external WHAT=image` and `make test-external WHAT=guest`.
-SELF_CONTAINED = [
-    example
-    for page in sorted(set((REPO / "docs").rglob("*.md")) - set(TUTORIALS))
-    for example in examples(page)
-    if re.search(r"(create_iceberg_table\(|USING iceberg).*(drop_iceberg_table\(|DROP TABLE)", example.text, re.DOTALL)
+MAINTENANCE = REPO / "docs/operations/maintenance.md"
+TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), REPO / "docs/reference/pushdown.md"]
+WITH_OWN_TEST = {"README.md", "hosted-catalogs.md", "multi-node.md", "offloading.md", "older-interfaces.md", "publishing.md", "shared-lakes.md"}
+CLOUD_PROVIDERS, KUBERNETES, REPLICA = "Cloud providers", "Kubernetes", "A replica of any PostgreSQL"
+# These sections have their own tests. "Uninstall" concerns a whole cluster, so operations/test_uninstall.py follows it.
+APART = {"install.md": [KUBERNETES, "Uninstall"], "offloading.md": [CLOUD_PROVIDERS], "replication.md": [REPLICA]}
+OPERATIONS = [
+    pytest.param(page, heading, id=f"{page.stem}-{heading.removeprefix('Example: ').replace(' ', '_')}")
+    for page in sorted((REPO / "docs/operations").glob("*.md"))
+    for heading in re.findall(r"^## (Example: .*)", page.read_text(), re.MULTILINE)
 ]
-OPERATIONS = [page for page in sorted((REPO / "docs/operations").glob("*.md")) if "\n## Example\n" in page.read_text()]
 FOR_USERS = [README, REPO / "CHANGELOG.md", *(page for page in sorted((REPO / "docs").rglob("*.md")) if page.parent.name != "internals")]
 NOT_RUN_MAX = 1
 _numbers = itertools.count(1)
@@ -79,18 +77,33 @@ def with_sample_table(page) -> list[Block]:
     return [sample, *examples(page)]
 
 
+def from_top_to_bottom(page) -> list[Block]:
+    elsewhere = [block for section in APART.get(page.name, []) for block in blocks(page, section)]
+    return [example for example in examples(page) if example not in elsewhere]
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [README, ARCHIVER], ids=lambda page: page.stem)
-def test_page_with_the_sample_table(terminal, page):
-    terminal.run(with_sample_table(page))
+def test_the_readme(terminal):
+    terminal.run(with_sample_table(README))
 
 
 @pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("page", [page for page in TUTORIALS if page.name not in WITH_OWN_TEST], ids=lambda page: page.stem)
 def test_page(terminal, page):
-    # These steps concern a whole cluster, so operations/test_uninstall.py follows them on its own.
-    elsewhere = blocks(page, "Uninstall") if page.name == "install.md" else []
-    terminal.run([example for example in examples(page) if example not in elsewhere])
+    terminal.run(from_top_to_bottom(page))
+
+
+@pytest.mark.slow
+def test_a_table_is_registered_before_it_was_ever_tiered(terminal):
+    """At the end of its page, this example finds a table whose tiering has ended."""
+    page = GUIDES / "partitions.md"
+    [register] = examples(page, "Register a table")
+    register.output = "registered public.events … public.events: would archive up to 2025-01-01 00:00:00+00"
+    terminal.run([with_sample_table(page)[0], register])
+
+
+def test_the_role_of_the_services(terminal):
+    terminal.run(examples(MAINTENANCE, "Under systemd"))
 
 
 def with_bucket(store) -> dict[str, str]:
@@ -102,7 +115,7 @@ def with_bucket(store) -> dict[str, str]:
 
 def test_offloading(terminal, bucket_store):
     terminal.placeholders = with_bucket(bucket_store)
-    terminal.run(examples(GUIDES / "offloading.md"))
+    terminal.run(from_top_to_bottom(GUIDES / "offloading.md"))
 
 
 def test_publishing(terminal, bucket_store):
@@ -110,7 +123,7 @@ def test_publishing(terminal, bucket_store):
     terminal.run(examples(page))
 
     def for_reader(part: str) -> str:
-        [text] = [block.text for block in blocks(page) if part in block.text]
+        [text] = [block.text for block in blocks(page, "Read the tables") if part in block.text]
         text = text.replace("reader key", KEY).replace("reader secret", SECRET).replace("https://s3.example.com", bucket_store.url)
         return text.replace("'s3.example.com'", f"'127.0.0.1:{bucket_store.cloud.port}', USE_SSL false")
 
@@ -129,7 +142,7 @@ def test_kubernetes(terminal, bucket_store):
     identity = "set_storage_secret_identity('aws',"
     key = f"set_storage_secret('{KEY}', '{SECRET}', '{bucket_store.url}',"
     terminal.placeholders = with_bucket(bucket_store) | {identity: key, "bucket/cold": "bucket/pods"}
-    [recipe] = examples(GUIDES / "kubernetes.md")
+    [recipe] = examples(GUIDES / "install.md", KUBERNETES)
     assert identity in recipe.text
     terminal.run([recipe])
     job = (REPO / "ops/kubernetes/expire-bucket.yaml").read_text()
@@ -156,11 +169,11 @@ def test_the_tutorial(bucket_store):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", OPERATIONS, ids=lambda page: page.stem)
-def test_example_of_an_operation(page):
-    """Each page gets its own server, because the examples copy it or create databases. Its first round of maintenance never comes."""
+@pytest.mark.parametrize(("page", "heading"), OPERATIONS)
+def test_example_of_an_operation(page, heading):
+    """Each example gets its own server, because some copy it or create databases. Its first round of maintenance never comes."""
     settings = {"fsync": "off", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1h", "coldfront.drain_ms": "0"}
-    with Bare(SCRATCH / f"operations-{page.stem}-{os.getpid()}", **settings, **{"coldfront.engine_wait_ms": "60s"}) as server:
+    with Bare(SCRATCH / f"operations-{next(_numbers)}-{os.getpid()}", **settings, **{"coldfront.engine_wait_ms": "60s"}) as server:
         with server.connect() as db:
             db.execute("CREATE DATABASE app")
             db.execute("ALTER ROLE CURRENT_USER SET search_path = public")
@@ -170,14 +183,10 @@ def test_example_of_an_operation(page):
         places = {"5433": str(free_port()), "/backup/": f"{server.run_dir}/"}
         terminal = Terminal(server.pg, "app", places, shows_notices=True, varying=r"\b[\d.]+ (bytes|[kKM]i?B)\b")
         try:
-            terminal.run(blocks(page, "Example"))
+            terminal.run(blocks(page, heading))
         finally:
             for restored in server.run_dir.glob("*/postmaster.pid"):
                 server.pg.tool("pg_ctl", "stop", "--mode=immediate", f"--pgdata={restored.parent}", check=False)
-
-
-def test_self_contained_examples(terminal):
-    terminal.run([replace(example, output=example.output or "…") for example in SELF_CONTAINED])
 
 
 @pytest.mark.slow
@@ -187,19 +196,19 @@ def test_the_manual_of_0_2_0():
         Terminal(server.pg, server.pg.dbname).run([Block("manual-0.2.0.sql", "sql", script, None, "… 21.5 …")])
 
 
-def test_migrating(terminal, bare):
+def test_older_interfaces(terminal, bare):
     with bare.connect() as old:
         old.execute("CREATE TABLE orders USING iceberg AS SELECT 1::bigint AS id, 'ada' AS customer")
     terminal.placeholders = {
         "host 'old.example.com', dbname 'app'": f"host '127.0.0.1', port '{bare.pg.port}', dbname '{bare.pg.dbname}'",
         "user 'app'": f"user '{bare.pg.user}'",
     }
-    terminal.run(examples(GUIDES / "migrating.md"))
+    terminal.run(examples(GUIDES / "older-interfaces.md"))
     with bare.connect(dbname=terminal.database) as new:
         assert new.execute("SELECT * FROM orders").fetchall() == [(1, "ada")]
 
 
-def test_catalogs(terminal, bare, mesh):
+def test_shared_lakes(terminal, bare, mesh):
     weed = mesh.stack.weed
     terminal.placeholders = {
         "DATABASE app": f"DATABASE {terminal.database}",
@@ -209,7 +218,7 @@ def test_catalogs(terminal, bare, mesh):
         "'access key', 'secret key'": f"'{weed.access_key}', '{weed.secret_key}'",
         "'client id', 'client secret'": f"'{weed.access_key}', '{weed.secret_key}'",
     }
-    terminal.run(examples(GUIDES / "catalogs.md"))
+    terminal.run(examples(GUIDES / "shared-lakes.md"))
     # The database now uses a REST catalog, like the server of `make up`.
     with bare.connect(dbname=terminal.database) as db:
         assert db.execute("SELECT coldfront._lake_is_embedded()").fetchone() == (False,)
@@ -219,7 +228,7 @@ def test_catalogs(terminal, bare, mesh):
 def test_cloud_services(terminal, bare):
     """The recipes name real hosts, so they are rolled back before anything can use them. See also test_cloud_services.py."""
     with bare.connect(dbname=terminal.database) as db:
-        for example in examples(GUIDES / "cloud-services.md"):
+        for example in [*examples(GUIDES / "offloading.md", CLOUD_PROVIDERS), *examples(GUIDES / "hosted-catalogs.md")]:
             with db.transaction(force_rollback=True):
                 # offload() would contact the bucket, so only its URL is checked.
                 script = example.text.replace("CALL coldfront.offload(", "SELECT coldfront._bucket_url(")
@@ -232,7 +241,7 @@ def test_multi_node(mesh):
     names = ["berlin", "oslo"]
     hosts = {f"host={name}.example.com dbname=app user=postgres": dsn for name, (_, dsn) in zip(names, mesh.names(), strict=True)}
     terminals = {name: Terminal(server, server.dbname, hosts) for name, server in zip(names, mesh.servers, strict=True)}
-    run_on_servers(GUIDES / "multi-node.md", terminals)
+    run_on_servers(examples(GUIDES / "multi-node.md"), terminals)
 
 
 @pytest.mark.slow
@@ -240,14 +249,15 @@ def test_replica(terminal):
     with Bare(SCRATCH / f"documents-source-{os.getpid()}", fsync="off") as source:
         pg = source.pg
         terminal.placeholders = {"host=source.example.com dbname=app user=replicator": f"host=127.0.0.1 port={pg.port} dbname={pg.dbname} user={pg.user}"}
-        run_on_servers(GUIDES / "replica.md", {"source": Terminal(pg, pg.dbname), "replica": terminal})
+        run_on_servers(examples(GUIDES / "replication.md", REPLICA), {"source": Terminal(pg, pg.dbname), "replica": terminal})
         with terminal.server.connect(dbname=terminal.database) as db:
             db.execute("DROP SUBSCRIPTION source")
 
 
-def run_on_servers(page, terminals: dict[str, Terminal]) -> None:
+def run_on_servers(steps: list[Block], terminals: dict[str, Terminal]) -> None:
     """The first line of each example says where it runs, and whether it has to wait for replication."""
-    for example in examples(page):
+    assert steps
+    for example in steps:
         comment = example.text.splitlines()[0]
         target = re.match(r"-- On (\w+)", comment)[1]
         for terminal in terminals.values() if target == "every" else [terminals[target]]:
@@ -258,16 +268,12 @@ def run_on_servers(page, terminals: dict[str, Terminal]) -> None:
 
 
 def test_older_releases_are_named_only_where_they_matter():
-    """Apart from the page on upgrading, a release may only date a stored format or the measurements."""
+    """Apart from the page on upgrading, a release may only date the measurements."""
     current = re.search(r"default_version = '(.+)'", (REPO / "extension/coldfront.control").read_text())[1]
     pattern = "|".join(rf"\b{re.escape(words)}\b" for words in [*RELEASES, f"before {current}"])
     mentions = {str(page.relative_to(REPO)): len(re.findall(pattern, page.read_text())) for page in [README, *(REPO / "docs").rglob("*.md")]}
     assert mentions.pop("docs/operations/upgrading.md") > 0
-    allowed = {
-        "docs/reference/files.md": 1,  # Files without checksums
-        "docs/reference/system-columns.md": 1,  # Rows without a recorded version
-        "docs/reference/performance.md": 2,  # The releases that were measured
-    }
+    allowed = {"docs/reference/performance.md": 2}
     assert [page for page, count in mentions.items() if count > allowed.get(page, 0)] == []
 
 
@@ -280,14 +286,17 @@ def test_users_meet_only_tiered_tables_and_iceberg_tables(page):
     assert re.findall(r"\bdecoupled\b|\b(?:real|cold|base|hot)(?: (?:and|or) \w+)?\s+tables?\b", prose, re.IGNORECASE) == []
 
 
-def test_the_index_lists_every_page():
-    index = REPO / "docs/README.md"
-    listed = {index.parent / target for target in re.findall(r"\]\(([\w/-]+\.md)\)", index.read_text())}
-    assert set(index.parent.rglob("*.md")) - listed == {index}
+def test_the_indexes_list_every_page():
+    def listed(index) -> set:
+        return {index.parent / target for target in re.findall(r"\]\(([\w/-]+\.md)\)", index.read_text())}
+
+    manual, internals = REPO / "docs/README.md", REPO / "docs/internals/README.md"
+    assert set(internals.parent.rglob("*.md")) - listed(internals) == {internals}
+    assert set(manual.parent.rglob("*.md")) - listed(manual) == {manual} | listed(internals)
 
 
 def test_few_blocks_escape_the_comparison():
-    found = [block for page in TUTORIALS for block in blocks(page)]
+    found = [block for page in [*TUTORIALS, MAINTENANCE] for block in blocks(page)]
     # Other tests run the blocks for DuckDB.
     assert len([block for block in found if block.reason_not_run and "DuckDB's SQL" not in block.reason_not_run]) <= NOT_RUN_MAX
     assert [block.location for block in found if block.language in {"", "text"} or (block.output and not block.is_example)] == []

@@ -115,7 +115,7 @@ def test_alembic_compares_all_schemas(bare):
 
 
 def test_the_guide_has_the_filter_that_alembic_needs_as_a_superuser(bare):
-    option = re.search("`(include_name=.*?)`", (REPO / "docs/guides/orms.md").read_text())[1]
+    option = re.search("`(include_name=.*?)`", (REPO / "docs/guides/schema-changes.md").read_text())[1]
     assert run("python", "-c", ALEMBIC.replace("OPTIONS", ""), url(bare, bare.pg.user), check=False).returncode != 0
     run("python", "-c", ALEMBIC.replace("OPTIONS", option), url(bare, bare.pg.user))
 

@@ -29,9 +29,9 @@ KERNEL_OPTIONS = f"root=/dev/vda rw console=ttyS0 quiet panic=-1 systemd.debug_s
 
 
 def manual(page: str, heading: str, language: str) -> str:
-    """Returns the code blocks of a section. An empty heading selects the text before the first section."""
+    """Returns the code blocks of a section."""
     sections = re.split(r"^## (.*)\n", (REPO / "docs" / page).read_text(), flags=re.MULTILINE)
-    section = dict(zip(["", *sections[1::2]], sections[::2], strict=True))[heading]
+    section = dict(zip(sections[1::2], sections[2::2], strict=True))[heading]
     code = "".join(fence["text"] for fence in FENCE.finditer(section) if fence["language"] == language)
     assert code, f"{page} has no {language} block in the section '{heading}'"
     return code

@@ -131,7 +131,7 @@ class TestCompose:
 
 
 def test_the_guide_runs_the_image_with_the_default_warehouse(guest):
-    command = "docker run" + manual("guides/containers.md", "", "sh").partition("docker run")[2]
+    command = "docker run" + manual("guides/install.md", "Docker", "sh").partition("docker run")[2]
     stub = "/mnt/tests/external/guest/no-credentials"
     guest.run(command.replace("docker run", f"docker run --env-file {stub}.env -v {stub}.pl:/stub.pl:ro --memory 1g --no-healthcheck"))
     guest.run("docker exec --detach coldfront perl /stub.pl")

@@ -146,7 +146,7 @@ class TestAsUnits(EitherWay):
         settings = re.findall(r"^#   (coldfront\..*)", (REPO / f"ops/systemd/{ENGINE}.service").read_text(), re.MULTILINE)
         configure(guest, "\n".join([*settings, "coldfront.auto_maintenance = off"]))
         guest.run(f"systemctl enable --now {ENGINE}")
-        guest.run(manual("operations/services.md", "Under systemd, with a warehouse directory", "sh"))
+        guest.run(manual("operations/maintenance.md", "Under systemd, with a warehouse directory", "sh"))
         app.sql(f"CREATE DATABASE other; ALTER DATABASE other SET coldfront.warehouse = '{OTHER_WAREHOUSE}'")
         other = Database(guest, AS_SERVER, "other")
         other.create_readings("CREATE EXTENSION coldfront;")
@@ -175,7 +175,7 @@ class TestAsUnits(EitherWay):
         table = f"visits_{user.strip('_')}"
         app.tier_old_rows(table, AS_OWNER)
         if user == "_coldfront":
-            app.sql(manual("operations/services.md", "Under systemd", "sql"))
+            app.sql(manual("operations/maintenance.md", "Under systemd", "sql"))
             guest.run(f"rm /etc/systemd/system/{ARCHIVER}.service.d/warehouse.conf; systemctl daemon-reload")
         guest.run(f"systemctl restart {ARCHIVER}")
         app.wait_until_archived(table, 200)

@@ -15,10 +15,10 @@ from stack import REPO, wait_until
 MANIFEST = {document["kind"]: document for document in yaml.safe_load_all((REPO / "ops/kubernetes/cluster.yaml").read_text())}
 SPEC = MANIFEST["Cluster"]["spec"]
 POSTGRESQL = SPEC["postgresql"]
-GUIDE = (REPO / "docs/guides/kubernetes.md").read_text()
+GUIDE = (REPO / "docs/guides/install.md").read_text()
 # The guide's addition to the spec for offloading, and its statements.
 WITH_S3 = yaml.safe_load(re.search(r"```yaml\n(.*?)```", GUIDE, re.DOTALL)[1])
-[OFFLOAD] = [example.text for example in examples(REPO / "docs/guides/kubernetes.md")]
+[OFFLOAD] = [example.text for example in examples(REPO / "docs/guides/install.md", "Kubernetes")]
 EXTENSION = f"/extensions/{POSTGRESQL['extensions'][0]['name']}"
 METRICS_HOST, METRICS_PORT = POSTGRESQL["parameters"]["coldfront.engine_metrics_listen"].split(":")
 VOLUME, CERTIFICATE, KEY = "/var/lib/postgresql/data", "/controller/tls.crt", "/controller/tls.key"

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.coldfront
 
 
 def test_trino_reads_and_renews_its_token(own_stack, tmp_path):
-    (example,) = [block.text for block in blocks(REPO / "docs/guides/endpoint.md") if "connector.name" in block.text]
+    (example,) = [block.text for block in blocks(REPO / "docs/guides/publishing.md") if "connector.name" in block.text]
     weed = own_stack.weed
     keys = {"S3_ACCESS_KEY": weed.access_key, "S3_SECRET_KEY": weed.secret_key}
     with both_catalogs(own_stack, "-endpoint") as lakes, lakes["embedded"].server.connect() as db:
