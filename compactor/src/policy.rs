@@ -87,6 +87,8 @@ pub struct Policy {
     pub keeps_unmarked_files: bool,
     /// The files up to this sequence number are decoded and written again, whatever their size.
     pub rewrites_up_to: Option<i64>,
+    /// The files that were added up to this sequence number have yet to get the table's sort order.
+    pub unsorted_up_to: Option<i64>,
     /// These files are written again with the table's current columns.
     pub outdated_files: Arc<HashSet<String>>,
     /// The hidden columns for which no file is rewritten, because no other engine would read them.
@@ -186,6 +188,7 @@ impl Policy {
             separates_files_of: configured.is_tiered_by_partitions.then(|| metadata.uuid()),
             keeps_unmarked_files: configured.has_restored_files,
             rewrites_up_to: args.rewrite_all.then(|| metadata.last_sequence_number()),
+            unsorted_up_to: property(write::UNSORTED_PROPERTY).filter(|_| !spares_bucket).map(u64::cast_signed),
             outdated_files: Arc::default(),
             target_file_bytes: target,
             small_file_bytes: small,

@@ -11,6 +11,7 @@ from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
 from probe import fails
+from recovery import drain, run_program
 from warehouse import metadata_file
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -88,6 +89,34 @@ def test_later_partitions_get_the_order_under_the_current_names(bare, db, tmp_pa
     assert order(db, "one") == order(db, "two") == '"device", "ts"'
 
 
+@pytest.mark.parametrize("kind", ["tiered", "iceberg"])
+def test_a_changed_order_is_applied_to_each_file_once(bare, tmp_path, kind):
+    with bare.connect() as db:
+        db.execute(f"CREATE TABLE {kind} (id int, ts date, device int) {'USING iceberg' * (kind == 'iceberg')}")
+        db.execute(f"INSERT INTO {kind} SELECT i, date '2020-01-01' + i / 100, i % 7 FROM generate_series(1, 1000) AS i")
+        if kind == "tiered":
+            db.execute("CALL coldfront.tier_table('tiered', 'ts', '30 days')")
+            Archiver(bare, tmp_path).run("public.tiered")
+        drain(db, kind)
+
+        def compacted(order: str | None = None) -> list[list[tuple]]:
+            """Returns the rows of each file that the compactor writes after a call with this order."""
+            if order is not None:
+                call = "CALL coldfront.tier_table('tiered', sort_by => '{}')" if kind == "tiered" else "ALTER TABLE iceberg SET (sort_by = '{}')"
+                db.execute(call.format(order))
+            directory = metadata_file(db, kind).parent
+            before = set(directory.rglob("*.parquet"))
+            run_program(bare.pg, "compactor", "run", "--task", "compact", "--table", f"public.{kind}")
+            return [[(row["device"], row["id"]) for row in pq.read_table(path).to_pylist()] for path in set(directory.rglob("*.parquet")) - before]
+
+        rows = [(i % 7, i) for i in range(1, 1001)]
+        compacted()
+        assert compacted("device, id") == [sorted(rows)]
+        assert compacted() == compacted("device, id") == []
+        assert compacted("id DESC") == [rows[::-1]]
+        assert db.execute(f"SELECT device, id FROM {kind} ORDER BY id").fetchall() == rows
+
+
 def test_mistakes_change_nothing(db):
     db.execute(f"CREATE TABLE wrong {COLUMNS}")
     for keys, state in ("absent", "42703"), ("ctid", "42703"), ("tags", "0A000"), ("id,", "22023"), ("id ts", "22023"), ("day(ts)", "22023"), ('"id', "22023"):
@@ -95,7 +124,7 @@ def test_mistakes_change_nothing(db):
     assert not db.execute("SELECT FROM coldfront.partition_config WHERE table_name = 'wrong'").fetchall()
 
 
-def test_the_dry_run_proposes_an_order(db):
+def test_the_dry_run_and_the_advice_propose_an_order(db):
     hints = []
     db.add_notice_handler(lambda notice: hints.append(notice.message_hint))
 
@@ -110,3 +139,7 @@ def test_the_dry_run_proposes_an_order(db):
     assert proposal("CREATE INDEX ON p (shop)") == "shop, ts"
     assert proposal('CREATE UNIQUE INDEX ON p ("Device", ts)') == '"Device", ts'
     assert proposal("", ", sort_by => 'shop'") is None
+    (command,) = db.execute("SELECT command FROM coldfront.advise('30 days', '0') WHERE relation = 'p'::regclass").fetchone()
+    assert command.endswith(""", sort_by => '"Device", ts');""")
+    db.execute(command)
+    assert order(db, "p") == '"Device", "ts"'

@@ -71,6 +71,8 @@ pub enum Action {
     PartitionBy(Vec<String>),
     /// Sets the sort order of new files to these keys, such as `id DESC NULLS LAST`.
     SortBy(Vec<String>),
+    /// Like `SortBy`. If that changes the order, the compactor also sorts the files that the table has now.
+    SortAllBy(Vec<String>),
     /// Applies a table update of the Iceberg REST specification, such as `{"action": "add-spec", …}`.
     Metadata(serde_json::Value),
     /// Fails with a conflict unless the table meets a requirement of the Iceberg REST specification.

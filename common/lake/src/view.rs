@@ -27,6 +27,8 @@ pub struct File {
     pub format: DataFileFormat,
     /// Data sequence number.
     pub sequence: i64,
+    /// The sequence number of the snapshot that has added the file.
+    pub added_at: i64,
     pub records: u64,
     pub bytes: u64,
     pub equality_ids: Vec<i32>,
@@ -47,6 +49,7 @@ impl File {
             content: file.content_type(),
             format: file.file_format(),
             sequence: entry.sequence_number.unwrap_or_default(),
+            added_at: entry.file_sequence_number.or(entry.sequence_number).unwrap_or_default(),
             records: file.record_count(),
             bytes: file.file_size_in_bytes(),
             equality_ids: file.equality_ids().unwrap_or_default(),

@@ -163,7 +163,7 @@ async fn catch_up(work: &Work<'_>, state: &State, ready: Vec<Ready>, done: &mut 
     let live: HashSet<&str> = state.view.data.iter().map(|file| file.path.as_str()).collect();
     let (mut valid, mut invalid) = (Vec::new(), Vec::new());
     for mut ready in ready {
-        match ready.catch_up(&work.reader, state, &live).await? {
+        match !state.is_reordered() && ready.catch_up(&work.reader, state, &live).await? {
             true => valid.push(ready),
             false => invalid.push(ready),
         }

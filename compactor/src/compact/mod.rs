@@ -48,6 +48,8 @@ pub struct State {
     pub viewer: Viewer,
     pub view: View,
     pub deletes: Deletes,
+    /// The ID of the sort order that the table had when the run began.
+    first_order: i64,
 }
 
 impl State {
@@ -59,7 +61,12 @@ impl State {
         let mut viewer = Viewer::new(sorted_by);
         let view = viewer.view(&work.reader, &head).await?;
         let deletes = Deletes::of(&work.reader, &head.metadata, &view, Deletes::default()).await?;
-        Ok(Self { head, viewer, view, deletes })
+        Ok(Self { first_order: head.metadata.default_sort_order_id(), head, viewer, view, deletes })
+    }
+
+    /// Whether the run must end, because the files that it writes in the former order would count as sorted in the new one.
+    fn is_reordered(&self) -> bool {
+        self.head.metadata.default_sort_order_id() != self.first_order
     }
 
     fn as_parent(&self) -> Parent<'_> {
@@ -113,7 +120,7 @@ async fn rounds(work: &mut Work<'_>, policy: &Policy, state: &mut State, done: &
             break;
         }
         rewrite_all(work, policy, state, bins, done).await?;
-        if done.given_up == given_up {
+        if done.given_up == given_up || state.is_reordered() {
             break;
         }
         let head = work.load().await?;
@@ -226,7 +233,7 @@ async fn rewrite_all(
     // If the disk has no room for all bins, the small ones gain the most.
     bins.sort_by_key(Bin::bytes);
     let (mut bins, mut failure) = (bins.into_iter().peekable(), None);
-    while bins.peek().is_some() {
+    while bins.peek().is_some() && !state.is_reordered() {
         let mut connection = work.claims().await?;
         let chunk = next_chunk(work, &mut connection, policy, &mut bins).await?;
         let kept_bytes = free_space::lake_kept_bytes(&mut connection).await?;

@@ -92,6 +92,7 @@ pub fn is_small(input: &Input, policy: &Policy) -> bool {
 fn needs_rewrite(input: &Input, policy: &Policy) -> bool {
     input.file.missing_defaults.iter().any(|id| !policy.unwanted_columns.contains(id))
         || policy.rewrites_up_to.is_some_and(|last| input.file.sequence <= last)
+        || (policy.sorts() && policy.unsorted_up_to.is_some_and(|last| input.file.added_at <= last))
         || policy.outdated_files.contains(&input.file.path)
         || has_too_many_deletes(input, policy)
 }
@@ -201,6 +202,7 @@ mod tests {
             separates_files_of: None,
             keeps_unmarked_files: false,
             rewrites_up_to: None,
+            unsorted_up_to: None,
             outdated_files: Arc::default(),
             target_file_bytes: 100,
             small_file_bytes: 75,
@@ -230,6 +232,7 @@ mod tests {
             content: DataContentType::Data,
             format: DataFileFormat::Parquet,
             sequence: 1,
+            added_at: 1,
             records: 10,
             bytes,
             equality_ids: Vec::new(),

@@ -66,6 +66,8 @@ impl Target<'_> {
         // An erasure has purged the copies that a restore recorded.
         Ok(Policy {
             keeps_unmarked_files: false,
+            // It rewrites only the files that have erased rows.
+            unsorted_up_to: None,
             ..Policy::new(&args, &self.work.relation.configured, &head.metadata)?
         })
     }

@@ -15,6 +15,7 @@ use coldfront_lake::io::ObjectIo;
 use coldfront_lake::metadata::summary::RESTORED_SNAPSHOT;
 use coldfront_lake::metadata::{Loaded, writable};
 use coldfront_lake::read::Reader;
+use coldfront_lake::write::{self, UNSORTED_PROPERTY};
 use iceberg::TableUpdate;
 use iceberg::spec::{MAIN_BRANCH, TableMetadata};
 
@@ -108,6 +109,12 @@ fn in_one_snapshot(
             TableUpdate::SetSnapshotRef { .. } => continue,
             other => change::apply(table, &next.current, vec![other])?,
         };
+        next.current = current;
+        next.updates.extend(updates);
+    }
+    // The property must name the one snapshot that now has the files, or later files would count as unsorted too.
+    if change.current.properties().get(UNSORTED_PROPERTY) != change.base.properties().get(UNSORTED_PROPERTY) {
+        let (current, updates) = change::apply(table, &next.current, vec![write::note_unsorted(&next.current)])?;
         next.current = current;
         next.updates.extend(updates);
     }

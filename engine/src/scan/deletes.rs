@@ -197,6 +197,7 @@ impl Scan {
             referenced_data_file: None,
             lower_bounds: Vec::new(),
             missing_defaults: Vec::new(),
+            added_at: 0,
         };
         let deleted = keys.positions(reader, &self.metadata, &data).await.inspect_err(|_| self.evict(&data))?;
         let bytes = deleted.serialized_size();

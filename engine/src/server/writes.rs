@@ -88,6 +88,7 @@ impl Transaction {
                 }
                 Action::PartitionBy(terms) => updates.extend(txn::partition_by(table, &*layout_base()?, terms)?),
                 Action::SortBy(keys) => updates.extend(txn::sort_by(table, &*layout_base()?, keys)?),
+                Action::SortAllBy(keys) => updates.extend(txn::sort_all_by(table, &*layout_base()?, keys)?),
                 Action::Metadata(update) => updates.push(serde_json::from_value(update.clone()).map_err(|cause| {
                     failure(sqlstate::INVALID_PARAMETER, format!("invalid update of Iceberg table {table}: {cause}"))
                 })?),

@@ -124,7 +124,7 @@ pub fn layout_base(
     for action in actions {
         match action {
             Action::PartitionBy(terms) => updates.extend(layout::partition_by(table, metadata, terms)?),
-            Action::SortBy(keys) => updates.extend(layout::sort_by(table, metadata, keys)?),
+            Action::SortBy(keys) | Action::SortAllBy(keys) => updates.extend(layout::sort_by(table, metadata, keys)?),
             _ => {}
         }
     }

@@ -1,10 +1,11 @@
-//! Builds the updates that change a table's partition spec and sort order. Existing files keep theirs.
+//! Builds the updates that change a table's partition spec and sort order. Existing files keep their partitions.
 
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::{partition, sqlstate};
 use coldfront_lake::metadata::moved_specs::unused_name;
 use coldfront_lake::metadata::{FullSchema, columns, conversions};
+use coldfront_lake::write;
 use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, PartitionField, PrimitiveType, Schema, TableMetadata, Transform};
 use serde_json::{Value, json};
@@ -97,6 +98,15 @@ fn resolve<'a>(
         return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
     }
     Ok((source, term.transform.as_deref().unwrap_or(kind).to_owned(), transform))
+}
+
+pub fn sort_all_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> Updates {
+    let mut updates = sort_by(table, metadata, keys)?;
+    let unchanged = [TableUpdate::SetDefaultSortOrder { sort_order_id: metadata.default_sort_order_id() }];
+    if !keys.is_empty() && updates != unchanged && metadata.current_snapshot().is_some() {
+        updates.push(write::note_unsorted(metadata));
+    }
+    Ok(updates)
 }
 
 pub fn sort_by(table: &TableRef, metadata: &TableMetadata, keys: &[String]) -> Updates {

@@ -39,7 +39,7 @@ use crate::staging::Staging;
 use changes::{Change, ChangeList};
 pub use commit::Prepared;
 pub use hidden_columns::layout_base;
-pub use layout::{partition_by, sort_by};
+pub use layout::{partition_by, sort_all_by, sort_by};
 pub use rows::{DataWriter, RowChange};
 pub use schema::{alter_schema, past_values};
 

@@ -21,7 +21,7 @@ BEGIN
         v_actions := v_actions || jsonb_build_object('partition_by', p_partition_by);
     END IF;
     IF p_sort_by IS NOT NULL THEN
-        v_actions := v_actions || jsonb_build_object('sort_by', p_sort_by);
+        v_actions := v_actions || jsonb_build_object('sort_all_by', p_sort_by);
     END IF;
     PERFORM coldfront._write_lake_table(v_entry.iceberg_table, v_actions);
 END

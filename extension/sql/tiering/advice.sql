@@ -106,9 +106,11 @@ BEGIN
     -- A table that would free nothing is listed only if its values are the cause.
     losses := coldfront._list_losses(v_found.losses)
         WHERE saved_bytes IS DISTINCT FROM 0 OR 'values' IN (SELECT kind FROM unnest(v_found.losses));
-    command := format('CALL coldfront.tier_table(%L, time_column => %L%s, hot_period => %L%s);', p_table, time_column,
-                      ', time_unit => ' || quote_literal(v_config.id_scheme), p_hot_period,
-                      ', hot_fraction => ' || v_fraction);
+    command := format('CALL coldfront.tier_table(%L, time_column => %L%s, hot_period => %L%s%s);', p_table,
+                      time_column, ', time_unit => ' || quote_literal(v_config.id_scheme), p_hot_period,
+                      ', hot_fraction => ' || v_fraction,
+                      (SELECT ', sort_by => ' || quote_literal(coldfront._propose_sort_order(p_table, time_column))
+                        WHERE v_config.sort_by IS NULL));
 END
 $$;
 

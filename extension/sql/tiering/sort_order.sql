@@ -42,14 +42,14 @@ $$;
 -- Gives a cold tier the keys of its lifecycle, without those whose columns have gone since.
 CREATE OR REPLACE FUNCTION coldfront._sort_cold_tier(p_table regclass, p_ref text, p_keys text[]) RETURNS void
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._lake_action(p_ref, 'sort_by', to_jsonb(coldfront._layout_terms(
+    SELECT coldfront._lake_action(p_ref, 'sort_all_by', to_jsonb(coldfront._layout_terms(
                to_jsonb(p_keys), array_agg(name::text), true)))
       FROM coldfront._columns(p_table)
      WHERE CASE WHEN coldfront._layout_terms(to_jsonb(p_keys), ARRAY[name::text], true) <> '{}'
                 THEN coldfront._is_sortable(p_table, name) END;
 $$;
 
--- Changes the order of the files that the existing cold tiers of a table will get.
+-- Changes the order of the existing cold tiers of a table. The compactor applies it to the files that they have.
 CREATE OR REPLACE FUNCTION coldfront._change_sort_order(p_table regclass, p_keys text[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -3,7 +3,7 @@
 //! `make reference` copies this list to the manual:
 //!
 //! * `partition_by`: Divides the data files by a list of terms, such as `'month(placed), bucket(4, customer)'`.
-//! * `sort_by`: Orders the rows within new files by a list of columns, as in `ORDER BY`.
+//! * `sort_by`: Orders the rows within files by a list of columns, as in `ORDER BY`. The compactor sorts the existing ones.
 //! * `uuid_buckets`: Allows a `bucket` of a `uuid` column in the `partition_by` of the same statement. DuckDB's own Iceberg
 //!   reader misses rows in such buckets.
 

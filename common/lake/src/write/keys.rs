@@ -10,6 +10,7 @@ use arrow_schema::{ArrowError, DataType, Fields, SortOptions};
 use arrow_select::concat::concat_batches;
 use arrow_select::nullif::nullif;
 use arrow_select::take::take_record_batch;
+use iceberg::TableUpdate;
 use iceberg::arrow::arrow_primitive_to_literal;
 use iceberg::spec::{
     NullOrder, PartitionSpec, Schema, SortDirection, SortField, Struct, TableMetadata, Transform, Type,
@@ -21,8 +22,18 @@ use crate::parquet::adapt;
 use crate::parquet::writer::ROW_GROUP_ROWS;
 use crate::vectors;
 
+/// The files that were added up to this sequence number predate the table's sort order. A compacted file keeps the data sequence
+/// number of its rows, but has a new number of its own, so no file is sorted twice.
+pub const UNSORTED_PROPERTY: &str = "coldfront.unsorted-up-to";
+
 const PARTITIONING: &str = "could not compute the partition of a row";
 const SORTING: &str = "could not sort rows";
+
+/// Returns the update by which all present files of a table count as unsorted.
+pub fn note_unsorted(metadata: &TableMetadata) -> TableUpdate {
+    let last = (UNSORTED_PROPERTY.to_owned(), metadata.last_sequence_number().to_string());
+    TableUpdate::SetProperties { updates: [last].into() }
+}
 
 /// Finds a column, which may be nested in structs. Its value is NULL wherever an enclosing struct is.
 fn source(fields: &Fields, columns: &[ArrayRef], id: i32) -> Option<ArrayRef> {

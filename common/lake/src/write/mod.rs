@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use iceberg::spec::{DataContentType, FormatVersion, TableMetadata};
-pub use keys::{Run, sort, table_order};
+pub use keys::{Run, UNSORTED_PROPERTY, note_unsorted, sort, table_order};
 use parquet::file::metadata::ParquetMetaDataReader;
 use roaring::RoaringTreemap;
 pub use table::{Options, TableWriter};
