@@ -92,6 +92,12 @@ def test_each_type(site, db, kind):
             compare(site, db, f"SELECT id, many, few FROM {{t}} WHERE {column} {condition} OR id = 1")
             if db.execute(f"SELECT FROM heap WHERE {column} {condition}").rowcount:
                 compare(site, db, f"SELECT count(*), sum(id), count(many) FROM {{t}} WHERE {column} {condition} AND id > 3")
+    db.execute("CREATE INDEX ON t ((id % 25))")
+    db.execute("SELECT coldfront.prewarm(indexrelid::regclass) FROM pg_index WHERE indrelid = 't'::regclass")
+    db.execute("SET coldfront.force_plan = index")
+    listed = "SELECT id, many, few, none FROM {t} WHERE id % 25 = 2"
+    assert "Cold Index" in str(db.execute(f"EXPLAIN {listed.format(t='t')}").fetchall())
+    compare(site, db, listed)
 
 
 def test_changes_and_older_snapshots(site, db):

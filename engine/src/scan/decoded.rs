@@ -57,6 +57,11 @@ pub struct DecodedFile {
     metadata: OnceCell<ArrowReaderMetadata>,
 }
 
+/// Returns the parent of the keys of a column's row groups.
+pub fn column_key(footer: &Footer, leaf: usize, kind: &PrimitiveType, members: Option<&[String]>) -> Key {
+    footer.version.child(format!("decoded {leaf} {kind} {members:?}"))
+}
+
 impl Wanted {
     fn is_decodable(&self, metadata: &ArrowReaderMetadata) -> bool {
         let root = metadata.parquet_schema().get_column_root_idx(self.leaf);
@@ -93,7 +98,7 @@ impl DecodedFile {
             let Some(leaf) = leaf.filter(|_| !field_ids.contains(id)) else { continue };
             let kind = schema.field_by_id(*id)?.field_type.as_primitive_type()?.clone();
             let members = execution.members.get(id).cloned();
-            let key = footer.version.child(format!("decoded {leaf} {kind} {members:?}"));
+            let key = column_key(footer, leaf, &kind, members.as_deref());
             field_ids.push(*id);
             columns.push(Wanted { leaf, kind, members, key });
         }

@@ -53,6 +53,7 @@ use crate::storage::{Counters, Footer, Objects, TableIo};
 use aliases::Aliases;
 use cursor::Cursor;
 pub use data_file::DataFile;
+pub use decoded::column_key;
 use delete_files::DeleteIndex;
 pub use deletes::LiveRows;
 use deletes::SharedGroup;

@@ -44,6 +44,10 @@ impl Cells {
         with_cells!(self, |values| bytemuck::cast_slice(values))
     }
 
+    pub(super) fn cell(&self, at: usize) -> &[u8] {
+        with_cells!(self, |values| bytemuck::bytes_of(&values[at]))
+    }
+
     pub(super) fn width(&self) -> usize {
         self.bytes().len() / self.count().max(1)
     }
@@ -82,4 +86,13 @@ fn string_cell(value: &[u8]) -> u128 {
         cell[8..].copy_from_slice(&(value.as_ptr().expose_provenance() as u64).to_le_bytes());
     }
     u128::from_le_bytes(cell)
+}
+
+/// The reverse of [`string_cell`], for a cell of [`string_cells`].
+pub(super) fn string_of<'a>(cell: &'a [u8], text: &'a [u8]) -> &'a [u8] {
+    let length = bytemuck::pod_read_unaligned::<u32>(&cell[..4]) as usize;
+    if length <= INLINED_BYTES {
+        return &cell[4..4 + length];
+    }
+    &text[bytemuck::pod_read_unaligned::<u64>(&cell[8..]) as usize - text.as_ptr().addr()..][..length]
 }

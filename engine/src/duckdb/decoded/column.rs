@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use ahash::AHashMap;
 use arrow_buffer::BooleanBuffer;
 
-use super::cells::{Cells, string_cells};
+use super::cells::{Cells, string_cells, string_of};
 use crate::duckdb::portions::CHUNK_ROWS;
 
 /// A *run* is this many consecutive rows, for which an integer column has bounds.
@@ -148,6 +148,21 @@ impl Column {
     ) -> Self {
         let cells = |stored: &[usize]| string_cells(stored.iter().map(|row| key(*row).map(&entry)));
         Self::build(rows, by_keys(rows, entries, &key), &key, cells)
+    }
+
+    /// Returns the cell of a row, unless its value is NULL.
+    pub fn cell(&self, row: usize) -> Option<&[u8]> {
+        let at = match &self.codes {
+            Some(Codes::Narrow(codes)) => codes[row].into(),
+            Some(Codes::Wide(codes)) => codes[row].into(),
+            None => row,
+        };
+        self.validity.as_ref().is_none_or(|valid| valid.value(at)).then(|| self.values.cell(at))
+    }
+
+    /// Returns the string for which a cell of this column stands.
+    pub fn string<'a>(&'a self, cell: &'a [u8]) -> &'a [u8] {
+        string_of(cell, &self.text)
     }
 
     pub fn has_dictionary(&self) -> bool {

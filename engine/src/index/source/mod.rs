@@ -1,6 +1,7 @@
 //! Reads the files, rows and keys of a table without DuckDB. It declines whatever a scan might read differently.
 
 pub mod data_file;
+mod decoded;
 pub mod deferred;
 pub mod files;
 pub mod keys;

@@ -16,6 +16,7 @@ use parquet::basic::Encoding;
 use parquet::file::page_index::offset_index::PageLocation;
 
 use super::data_file::{Locations, OpenFile, declined};
+use super::decoded::DecodedColumn;
 use super::plain::Conversion;
 use super::room::{self, Room};
 use super::schema::Field;
@@ -56,6 +57,7 @@ enum Plan {
         dictionary: Option<Source>,
     },
     Arrow(Windows, Stored),
+    Decoded(DecodedColumn),
     /// The file lacks the column.
     Constant,
 }
@@ -198,6 +200,10 @@ impl ReadPages<'_> {
         if leaves.is_empty() {
             return Plan::Constant;
         }
+        if let Some(column) = DecodedColumn::find(file, self.group, field, self.rows.len()) {
+            self.cache_hits += 1;
+            return Plan::Decoded(column);
+        }
         let Some((locations, (column, conversion))) = locations.as_ref().zip(file.direct_column(self.group, field))
         else {
             let windows = Windows::find(file, Grid::of(file, self.group, field), &self.rows);
@@ -282,6 +288,13 @@ impl ReadPages<'_> {
                     let missing = self.decode_with_arrow(field, stored, &windows.missing_rows, &own_room)?;
                     let cached = windows.select(self.file, &self.rows, Values(&missing), &mut values, room)?;
                     were_cached.iter_mut().zip(cached).for_each(|(all, one)| *all &= one);
+                }
+                Plan::Decoded(column) => {
+                    for row in &self.rows {
+                        let before = values.len();
+                        column.push(*row, &mut values);
+                        room.take(values.len() - before)?;
+                    }
                 }
                 Plan::Constant => {
                     room.take(field.default_bytes() as usize * self.rows.len())?;

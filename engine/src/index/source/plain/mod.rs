@@ -72,7 +72,7 @@ impl Conversion {
 }
 
 /// Reads a number in two's complement, beginning with its most significant byte.
-fn signed<'a>(mut bytes: impl ExactSizeIterator<Item = &'a u8>) -> Option<i128> {
+pub(super) fn signed<'a>(mut bytes: impl ExactSizeIterator<Item = &'a u8>) -> Option<i128> {
     let first = i128::from(bytes.next()?.cast_signed());
     (bytes.len() < size_of::<i128>()).then(|| bytes.fold(first, |number, byte| number << 8 | i128::from(*byte)))
 }
