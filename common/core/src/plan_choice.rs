@@ -8,6 +8,14 @@ const PLANNING_COST: f64 = 100.0;
 /// A plan that may do without the engine is kept up to this cost, even if the engine would be faster.
 const INDEPENDENT_PLAN_COST: f64 = 5.0 * QUERY_COST;
 
+/// PostgreSQL aggregates fewer hot rows in less time than the engine takes to prepare for them. More would have to wait in a
+/// temporary file of the engine, whereas PostgreSQL's parallel workers need none.
+pub const SENT_HOT_ROWS: std::ops::Range<f64> = 10_000.0..5_000_000.0;
+/// What sending a hot row saves.
+const SENT_ROW_GAIN: f64 = 0.03;
+/// If that is less than this part of the cost of the cold rows, PostgreSQL may as well aggregate while the engine works.
+const SENDING_GAIN_MIN: f64 = 0.05;
+
 /// What the comparison needs to know about one scan of a real table.
 #[derive(Clone, Copy)]
 pub struct PlannedScan {
@@ -33,6 +41,8 @@ pub struct PushdownCost {
     pub level: (usize, f64),
     /// The cost of the cold rows that would no longer reach PostgreSQL, even if no other table were pushed down.
     pub saved_transfer: f64,
+    /// The heap rows of the scan's table that pass its conditions, with those of other partitions.
+    pub hot_rows: f64,
 }
 
 impl PushdownCost {
@@ -59,6 +69,13 @@ pub enum Verdict {
 /// Estimates what a statement with these scans costs if it is pushed down.
 pub fn pushdown_cost(scans: &[PlannedScan]) -> f64 {
     PushdownCost::total(scans.iter().map(|scan| &scan.pushdown))
+}
+
+/// Whether the engine should aggregate the hot rows of a statement too. It takes a fraction of PostgreSQL's time for each.
+pub fn has_many_hot_rows(scans: &[PlannedScan]) -> bool {
+    let rows = scans.iter().map(|scan| scan.pushdown.hot_rows).fold(0.0, f64::max);
+    let cold: f64 = scans.iter().filter_map(|scan| scan.pushdown.cold).sum();
+    SENT_HOT_ROWS.contains(&rows) && rows * SENT_ROW_GAIN >= cold * SENDING_GAIN_MIN
 }
 
 /// Compares a plan that has these scans and this total cost with pushdown.
@@ -98,7 +115,7 @@ mod tests {
         scans_lake: false,
         has_index: true,
         saves_request: false,
-        pushdown: PushdownCost { cold: Some(0.0), level: (1, 0.0), saved_transfer: 0.0 },
+        pushdown: PushdownCost { cold: Some(0.0), level: (1, 0.0), saved_transfer: 0.0, hot_rows: 0.0 },
     };
 
     fn lake_scan(saved_transfer: f64) -> PlannedScan {
@@ -130,6 +147,15 @@ mod tests {
             assert_eq!(judge(scans, INDEPENDENT_PLAN_COST - 1.0), Verdict::Short);
             assert_eq!(judge(scans, INDEPENDENT_PLAN_COST), PUSH_DOWN_ALL);
         }
+    }
+
+    #[test]
+    fn hot_rows_are_sent_if_they_are_a_fair_part_of_the_work_and_fit_in_little_space() {
+        let is_sent = |(hot_rows, cold)| {
+            let pushdown = PushdownCost { hot_rows, cold: Some(cold), ..PushdownCost::default() };
+            has_many_hot_rows(&[PlannedScan { pushdown, ..lake_scan(0.0) }])
+        };
+        assert_eq!([(1e3, 0.0), (1e5, 1e4), (1e5, 1e7), (1e8, 1e4)].map(is_sent), [false, true, false, false]);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 pub mod column_types;
 pub mod declared;
 pub mod engine_value;
+mod excerpt;
 pub mod nested;
 mod parsed_text;
 pub mod printed_text;

@@ -4,7 +4,7 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
-use super::{column_types, printed_text::Printer, write::Column};
+use super::{column_types, excerpt::Excerpts, printed_text::Printer, write::Column};
 use crate::{
     error::{Error, Result},
     pg::{
@@ -24,12 +24,15 @@ pub struct Target {
     source_type: Option<u32>,
     /// The values are sent as the output of their type, even if a table would store another text.
     is_shown: bool,
+    /// The only members of a `jsonb` object that the reader looks at.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members: Option<Vec<String>>,
 }
 
 impl Target {
     /// Describes a column whose values do not come from the rows of a relation.
     pub fn new(attribute: i16, ty: ColumnType, name: String) -> Self {
-        Self { attribute, ty, name, source_type: None, is_shown: false }
+        Self { attribute, ty, name, source_type: None, is_shown: false, members: None }
     }
 
     /// Describes a column of an export, or of a heap table in raw SQL. A type that a table could not have is sent as its
@@ -50,7 +53,14 @@ impl Target {
     pub fn converter(&self) -> Column {
         let mut column = Column::new(self.ty, &self.name);
         column.printer = column.printer.map(|printer| if self.is_shown { printer.unchanged() } else { printer });
+        column.excerpts = self.members.as_deref().map(|keys| Box::new(Excerpts::new(keys)));
         column
+    }
+
+    /// Whether PostgreSQL has to print each value, which takes longer than aggregating it there.
+    pub fn is_printed(&self) -> bool {
+        use ColumnType::*;
+        self.members.is_none() && matches!(self.ty, Jsonb | Nested | Interval | AsText { .. })
     }
 
     /// Returns the column's value in a row of its relation. Panics if the row has another type there, which the converter
@@ -76,6 +86,7 @@ pub fn targets(relation: Rel<'_>, wanted: impl Fn(i32) -> bool) -> Result<Vec<Ta
             name,
             source_type: Some(column.atttypid.to_u32()),
             is_shown: false,
+            members: None,
         });
     }
     // The lake needs a column, so that of a real table without columns has one that is always NULL.

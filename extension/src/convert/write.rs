@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow_array::{
     ArrayRef, builder as b,
-    types::{Decimal128Type, DecimalType},
+    types::{ArrowPrimitiveType, Decimal128Type, DecimalType},
 };
 use arrow_schema::{DECIMAL64_MAX_PRECISION, DataType};
 use coldfront_core::{
@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use super::{
     column_types::{self, Attribute, attributes, column_type, is_composite},
+    excerpt::Excerpts,
     printed_text::Printer,
 };
 use crate::{
@@ -35,6 +36,7 @@ pub struct Column {
     fields: Option<Fields>,
     /// Set for a type that is sent as its stored text.
     pub printer: Option<Printer>,
+    pub(super) excerpts: Option<Box<Excerpts>>,
 }
 
 enum Builder {
@@ -85,7 +87,7 @@ impl Column {
         };
         let name = name.into();
         let printer = if let ColumnType::AsText { type_oid } = ty { Some(Printer::new(type_oid.into())) } else { None };
-        Self { ty, fields: Fields::of(ty, &name), printer, name, builder }
+        Self { ty, fields: Fields::of(ty, &name), printer, excerpts: None, name, builder }
     }
 
     /// Makes an empty column use 64 bits for its decimals if they fit, as DuckDB does. The lake's writer accepts only 128.
@@ -118,6 +120,12 @@ impl Column {
         // SAFETY: the value has the column's type, and a builder keeps a copy of it in Rust's memory.
         unsafe {
             match self.ty {
+                ColumnType::Jsonb
+                    if let (Some(excerpts), Builder::Utf8(c)) = (&mut self.excerpts, &mut self.builder)
+                        && let Some(excerpt) = excerpts.of(datum) =>
+                {
+                    Ok(append_text(c, excerpt))
+                }
                 // PostgreSQL's functions free neither their detoasted argument nor the texts of its parts.
                 ColumnType::Jsonb
                 | ColumnType::Nested
@@ -127,6 +135,34 @@ impl Column {
                 _ => self.append_value(datum),
             }
         }
+    }
+
+    /// Works like [`Self::append`] for several values, which may take up to `room` bytes.
+    ///
+    /// # Safety
+    /// The values have the column's PostgreSQL type.
+    pub unsafe fn append_all(&mut self, values: &[Option<Datum>], room: usize) -> Result<usize> {
+        // The commonest types get a loop of their own. If that declines a value, the general one reports it.
+        let appended = match (&mut self.builder, self.ty) {
+            (Builder::Int32(c), ColumnType::Int4) => append_words(c, values, |it| Some(it.value() as i32)),
+            (Builder::Int64(c), _) => append_words(c, values, |it| Some(it.value() as i64)),
+            (Builder::Float64(c), _) => append_words(c, values, |it| Some(f64::from_bits(it.value() as u64))),
+            (Builder::Timestamp(c), _) => append_words(c, values, |it| unix_micros(it.value() as i64)),
+            (Builder::ShortDecimal(c), ColumnType::Numeric { precision, scale }) => {
+                // SAFETY: the values are numerics.
+                append_words(c, values, |it| unsafe { unscaled(it, precision, scale) }.ok().map(|it| it as i64))
+            }
+            _ => None,
+        };
+        if appended.is_some() {
+            return Ok(values.len() * size_of::<u64>());
+        }
+        values.iter().try_fold(0, |bytes, value| {
+            // SAFETY: the value has the type of the column, or is marked as NULL.
+            let bytes = bytes + unsafe { self.append(value.unwrap_or(Datum::null()), value.is_none()) }?;
+            let message = || format!("coldfront: the values of column \"{}\" are too large to be sent", self.name);
+            if bytes <= room { Ok(bytes) } else { Err(Error::value("22001", message())) }
+        })
     }
 
     /// # Safety
@@ -173,8 +209,7 @@ impl Column {
                     if micros == i64::MAX || micros == i64::MIN {
                         return Err(infinite(name, "timestamp"));
                     }
-                    let unix = micros.checked_add(EPOCH_MICROS).filter(|unix| *unix <= LAST_HOUR_MICROS);
-                    c.append_value(unix.ok_or_else(|| out_of_range(name, "timestamp"))?);
+                    c.append_value(unix_micros(micros).ok_or_else(|| out_of_range(name, "timestamp"))?);
                 }
                 (Builder::Binary(c), _) => {
                     return Ok(io::with_varlena(datum, |bytes| {
@@ -255,6 +290,33 @@ impl Column {
             Builder::Floats(c) => Arc::new(c.finish()),
         }
     }
+}
+
+/// Appends all values, or none if one cannot be converted.
+#[inline(always)]
+fn append_words<T: ArrowPrimitiveType>(
+    column: &mut b::PrimitiveBuilder<T>,
+    values: &[Option<Datum>],
+    convert: impl Fn(Datum) -> Option<T::Native>,
+) -> Option<()> {
+    let (mut words, mut has_nulls) = (vec![T::Native::default(); values.len()], false);
+    for (word, value) in words.iter_mut().zip(values) {
+        match value {
+            Some(value) => *word = convert(*value)?,
+            None => has_nulls = true,
+        }
+    }
+    match has_nulls {
+        true => column.append_values(&words, &Vec::from_iter(values.iter().map(Option::is_some))),
+        false => column.append_slice(&words),
+    }
+    Some(())
+}
+
+/// Converts a timestamp, unless it is infinite or out of range.
+#[inline(always)]
+fn unix_micros(micros: i64) -> Option<i64> {
+    micros.checked_add(EPOCH_MICROS).filter(|unix| micros != i64::MIN && *unix <= LAST_HOUR_MICROS)
 }
 
 /// Returns the digits of a `numeric` as an integer.

@@ -138,6 +138,11 @@ pub fn hides_row(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
     stand_ins::hide(row, snapshot) || bulk::hides(row, snapshot)
 }
 
+/// Whether [`hides_row`] can be true for any row.
+pub fn may_hide_rows() -> bool {
+    stand_ins::exist() || bulk::has_any()
+}
+
 /// Whether a drain in this transaction would find anything.
 pub fn has_rows(delta: pg_sys::Oid) -> bool {
     bulk::rows(delta) > 0 || has_stored_rows(delta)

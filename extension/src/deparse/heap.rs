@@ -41,6 +41,8 @@ pub struct Heap<'a> {
     pub pages: u32,
     /// Several FROM items read the rows.
     pub is_shared: bool,
+    /// They are the hot rows of a tiered table of either kind.
+    pub is_in_union: bool,
     /// The columns that the statement reads, with their attribute numbers.
     columns: Vec<Target>,
     /// The column that is sent if the statement only counts the rows.
@@ -90,23 +92,41 @@ impl<'a> Statement<'a> {
                 let Some(filler) = columns().find(|column| always_fits(column.ty)).or_else(|| columns().next()) else {
                     return not_shippable(format!("{name}, which has no column of a supported type"));
                 };
-                self.heaps.push(Heap { relation, pages, is_shared: false, columns: Vec::new(), filler, rows });
+                self.heaps.push(Heap {
+                    relation,
+                    pages,
+                    is_shared: false,
+                    is_in_union: false,
+                    columns: Vec::new(),
+                    filler,
+                    rows,
+                });
                 self.heaps.len() - 1
             }
         };
         Ok((Template::from(Piece::Heap { number, name, alias: alias.clone() }), Source::Heap { alias, number }))
     }
 
-    /// Deparses a column of a heap table, and adds it to the columns to send.
-    pub fn heap_column(&mut self, alias: &str, number: usize, attribute: i16) -> Shippable<Expr> {
+    /// Deparses a column of a heap table, and adds it to the columns to send. This use of it may need only some `members`.
+    pub fn heap_column(
+        &mut self,
+        alias: &str,
+        number: usize,
+        attribute: i16,
+        members: Option<Vec<String>>,
+    ) -> Shippable<Expr> {
         let Heap { relation, columns, .. } = &mut self.heaps[number];
-        let Some(column) = sent_column(*relation, attribute) else {
+        let Some(mut column) = sent_column(*relation, attribute) else {
             let name = catalog::column_name(*relation, attribute);
             return not_shippable(format!("the type of column {name} of {}", catalog::qualified_name(*relation)));
         };
         let value = Expr::column(Template::text(&format!("{alias}.{}", column.name)), column.ty, Decimals::Fixed);
-        if !columns.contains(&column) {
-            columns.push(column);
+        match columns.iter_mut().find(|known| known.attribute == attribute) {
+            Some(known) => known.members = known.members.take().zip(members).map(|(some, more)| [some, more].concat()),
+            None => {
+                column.members = members;
+                columns.push(column);
+            }
         }
         Ok(value)
     }
@@ -119,11 +139,9 @@ impl<'a> Heap<'a> {
 
     /// Returns the columns by their positions in [`Self::query`].
     pub fn columns(&self) -> Vec<Target> {
-        self.sent_columns()
-            .iter()
-            .zip(1..)
-            .map(|(column, attribute)| Target::new(attribute, column.ty, column.name.clone()))
-            .collect()
+        let mut columns = self.sent_columns().to_vec();
+        columns.iter_mut().zip(1..).for_each(|(column, position)| column.attribute = position);
+        columns
     }
 
     /// Whether these are the hot rows of a table that is tiered by rows.

@@ -37,6 +37,7 @@ pub mod linguistic;
 mod lists;
 pub mod literal;
 pub mod local_rows;
+mod members;
 pub mod nearest;
 mod number;
 pub mod operators;

@@ -8,6 +8,7 @@ use super::{
     budget::Budget,
     expression::{Decimals, Expr, NUMERIC_TEXT, Shippable, not_shippable},
     heap::Heap,
+    members::Access,
     shape::Shape,
     template::Template,
     tier_union::Tiers,
@@ -136,6 +137,8 @@ pub struct Statement<'a> {
     pub relations: Vec<String>,
     /// The heap tables whose rows are sent to the engine.
     pub heaps: Vec<Heap<'a>>,
+    /// This is set while the first operand of such an access is deparsed.
+    pub member_access: Option<Access<'a>>,
     /// The outputs of subqueries that are replaced with NULL.
     pub unread_outputs: Vec<Tree<'a, pg_sys::TargetEntry>>,
     /// The conditions on the union whose tier is being deparsed, in terms of its hot table.
@@ -184,6 +187,7 @@ impl<'a> Statement<'a> {
             foreign_tables: Vec::new(),
             relations: Vec::new(),
             heaps: Vec::new(),
+            member_access: None,
             unread_outputs: Vec::new(),
             tier_conditions: Vec::new(),
             options,
@@ -299,6 +303,7 @@ impl<'a> Statement<'a> {
             Some(_) => return not_shippable("a column of another relation"),
             None => {}
         }
+        let members = self.member_access.take().filter(|(operand, _)| *operand == var).map(|(_, keys)| keys);
         let at = self.above(at, var.varlevelsup())?;
         let index = var.varno() as usize - 1;
         let entry = self.levels[at].query.entry(var.varno());
@@ -311,9 +316,9 @@ impl<'a> Statement<'a> {
             }
             Some(Source::Heap { alias, number }) => {
                 let (alias, number) = (alias.clone(), *number);
-                self.heap_column(&alias, number, var.varattno())
+                self.heap_column(&alias, number, var.varattno(), members)
             }
-            Some(Source::Tiers(tiers)) => self.tier_column(&tiers.clone(), var.varattno()),
+            Some(Source::Tiers(tiers)) => self.tier_column(&tiers.clone(), var.varattno(), members),
             Some(Source::Query { alias, columns }) => {
                 let Some(column) = columns.get(var.varattno() as usize - 1) else {
                     return not_shippable("an unresolved subquery column");

@@ -115,6 +115,7 @@ impl<'a> Statement<'a> {
         self.in_tiered += self.sources() - sources;
         self.reads_tier = reads_tier || tiers.hot.is_none();
         self.sends_hot_rows |= tiers.hot.is_some();
+        tiers.hot.into_iter().for_each(|number| self.heaps[number].is_in_union = true);
         Ok((Template::format(&format!("({{}}) AS {alias}"), &[&sql]), Source::Tiers(tiers)))
     }
 
@@ -154,7 +155,7 @@ impl<'a> Statement<'a> {
     }
 
     /// Deparses the column with a one-based position in the union.
-    pub fn tier_column(&mut self, tiers: &Tiers, position: i16) -> Shippable<Expr> {
+    pub fn tier_column(&mut self, tiers: &Tiers, position: i16, members: Option<Vec<String>>) -> Shippable<Expr> {
         let Tiered { hot, cold, .. } = &tiers.table;
         let at = position as usize - 1;
         // The tiers of a cursor also return the TIDs of their rows.
@@ -164,6 +165,6 @@ impl<'a> Statement<'a> {
         let stored = || iceberg_column(Some(&tiers.alias), cold.relation, attribute);
         let Some(number) = tiers.hot else { return stored() };
         tiers.has_cold.then(stored).transpose()?;
-        self.heap_column(&tiers.alias, number, hot)
+        self.heap_column(&tiers.alias, number, hot, members)
     }
 }

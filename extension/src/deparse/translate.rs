@@ -9,7 +9,7 @@ use super::{
     expand,
     expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable, refuse_money},
     function_table::{Call, Entries},
-    functions, number, operators, raising,
+    functions, members, number, operators, raising,
     statement::Statement,
     template::Template,
 };
@@ -61,7 +61,13 @@ impl<'a> Statement<'a> {
         if let Some(known) = self.as_known(expression) {
             return self.known(known);
         }
-        let value = self.by_kind(expression, at)?;
+        let is_column = expression.is::<pg_sys::Var>();
+        if !is_column && !self.heaps.is_empty() {
+            self.member_access = members::access(expression);
+        }
+        let value = self.by_kind(expression, at);
+        self.member_access = None;
+        let value = value?;
         if raising::may_fail_in_engine(expression, &value) {
             self.admit_failure(at)?;
         }

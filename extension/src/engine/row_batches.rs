@@ -7,7 +7,7 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch, builder::StringBuilder};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use coldfront_core::{
-    frame::{BATCH_TARGET_BYTES, Kind},
+    frame::{BATCH_TARGET_BYTES, FRAME_MAX_BYTES, Kind},
     quote, sqlstate,
     types::ColumnType,
     write::Rows,
@@ -140,6 +140,10 @@ impl RowBatches {
     /// Completes the current row, and returns whether the batch is full.
     pub fn complete_row(&mut self) -> bool {
         self.rows += 1;
+        self.is_full()
+    }
+
+    fn is_full(&self) -> bool {
         self.bytes >= BATCH_TARGET_BYTES || self.rows >= BATCH_ROWS_MAX
     }
 
@@ -163,6 +167,29 @@ impl RowBatches {
         // SAFETY: the row has the types of the targets.
         unsafe { self.convert_values(|target| value(target.attribute)) }?;
         if self.complete_row() { self.send() } else { Ok(()) }
+    }
+
+    /// Appends values to the column at a zero-based position. [`Self::complete_rows`] follows once each column has them.
+    ///
+    /// # Errors
+    /// Class 22 if the values are too large for a frame, or if the lake cannot store one.
+    ///
+    /// # Safety
+    /// The values must have the type of that target.
+    pub unsafe fn add_column(&mut self, position: usize, values: &[Option<Datum>]) -> Result<()> {
+        if !self.is_open() {
+            self.open()?;
+        }
+        let room = (FRAME_MAX_BYTES / 2).saturating_sub(self.bytes);
+        // SAFETY: the column was created for the type of its target.
+        self.bytes += unsafe { self.columns[position].append_all(values, room) }?;
+        Ok(())
+    }
+
+    /// Completes the rows whose columns have been added, and sends the batch if it is full.
+    pub fn complete_rows(&mut self, rows: usize) -> Result<()> {
+        (self.rows, self.last_row_bytes) = (self.rows + rows, 0);
+        if self.is_full() { self.send() } else { Ok(()) }
     }
 
     /// Ends the input, and returns a query that yields its rows under the names of the targets.

@@ -109,6 +109,12 @@ fn is_table(entry: Tree<pg_sys::RangeTblEntry>) -> bool {
     entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && entry.relkind() == b'r' && !entry.inh()
 }
 
+/// Whether the planner is at a query whose rows go to the engine.
+fn is_sent(root: Tree<pg_sys::PlannerInfo>) -> bool {
+    // SAFETY: the query is valid.
+    root.query_level() > 1 && heap::is_sent(unsafe { &*root.query().as_ptr() })
+}
+
 fn is_outermost(instance: PathsHook) -> bool {
     // SAFETY: a backend has a single thread.
     unsafe { pg_sys::set_rel_pathlist_hook }.is_some_and(|hook| std::ptr::fn_addr_eq(hook, instance))
@@ -147,6 +153,9 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
         if table::system_columns::ctid_calls::tags_partition(root.query(), entry) {
             table::plan::paths::blocks::refuse(root, rel, entry);
         }
+        if is_sent(root) && is_table(entry) {
+            heap_rows::page_copy::add_path(root, rel, entry);
+        }
         if placeholder::is_pushed_query(entry) {
             custom_path::replace_paths(root, rel, entry);
         } else if entry.rtekind() == pg_sys::RTEKind::RTE_FUNCTION {
@@ -177,10 +186,7 @@ unsafe extern "C-unwind" fn upper_paths(
             previous(root, stage, input, output, extra);
         }
         let (root, output) = (Tree::new(root), Tree::new(output));
-        if stage == pg_sys::UpperRelationKind::UPPERREL_FINAL
-            && root.query_level() > 1
-            && heap::is_sent(&*root.query().as_ptr())
-        {
+        if stage == pg_sys::UpperRelationKind::UPPERREL_FINAL && is_sent(root) {
             heap_rows::parallel_path::add(root, output);
         }
     }

@@ -173,6 +173,14 @@ impl<'a> Filter<'a> {
         Self(unsafe { pg_sys::ExecInitQual(node.builder().list(conditions).as_ptr(), node.as_ptr()) }, context)
     }
 
+    /// Returns the conditions that a node has compiled itself.
+    ///
+    /// # Safety
+    /// The node is a scan that is not running. As for [`Self::new`], they are only tested on its rows.
+    pub unsafe fn of_node(node: Tree<'a, PlanState>) -> Self {
+        Self(node.qual(), node.context())
+    }
+
     pub fn accepts(self, row: Slot<'_>) -> bool {
         // SAFETY: the conditions were compiled for such rows, and nothing uses the values of the previous test.
         unsafe {

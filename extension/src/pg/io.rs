@@ -7,6 +7,8 @@ use pgrx::{
     pg_sys::{self, Datum},
 };
 
+use super::memory::in_temporary_context;
+
 /// Interval text must not depend on the session: it is written and read in this style (`INTSTYLE_POSTGRES`).
 const STORED_INTERVAL_STYLE: i32 = 0;
 
@@ -30,6 +32,32 @@ impl Drop for StoredIntervalStyle {
     }
 }
 
+/// Whether a varlena is neither compressed nor external.
+///
+/// # Safety
+/// It is valid.
+#[inline]
+unsafe fn is_plain(value: *mut pg_sys::varlena) -> bool {
+    // SAFETY: these only read the header.
+    unsafe { (pg_sys::VARATT_IS_1B!(value) && !pg_sys::VARATT_IS_1B_E!(value)) || pg_sys::VARATT_IS_4B_U!(value) }
+}
+
+/// Returns the length of the content of a varlena, without detoasting it.
+///
+/// # Safety
+/// `datum` points at a valid varlena.
+#[inline]
+pub unsafe fn varlena_length(datum: Datum) -> usize {
+    let value = datum.cast_mut_ptr::<pg_sys::varlena>();
+    // SAFETY: the header has the length, which for a toasted value includes a header of the usual size.
+    unsafe {
+        match is_plain(value) {
+            true => pg_sys::VARSIZE_ANY_EXHDR!(value).get() as usize,
+            false => pg_sys::toast_raw_datum_size(datum) - size_of::<u32>(),
+        }
+    }
+}
+
 /// Calls `f` with the content of a varlena, detoasted.
 ///
 /// # Safety
@@ -39,9 +67,7 @@ pub unsafe fn with_varlena<T>(datum: Datum, f: impl FnOnce(&[u8]) -> T) -> T {
     // Inline uncompressed values are read in place, because the guarded call would dominate their cost.
     unsafe {
         let original = datum.cast_mut_ptr::<pg_sys::varlena>();
-        let is_short = pg_sys::VARATT_IS_1B!(original) && !pg_sys::VARATT_IS_1B_E!(original);
-        let is_plain = is_short || pg_sys::VARATT_IS_4B_U!(original);
-        let plain = if is_plain { original } else { pg_sys::pg_detoast_datum_packed(original) };
+        let plain = if is_plain(original) { original } else { pg_sys::pg_detoast_datum_packed(original) };
         let data = pg_sys::VARDATA_ANY!(plain).get().cast::<u8>();
         let out = f(std::slice::from_raw_parts(data, pg_sys::VARSIZE_ANY_EXHDR!(plain).get() as usize));
         if plain != original {
@@ -72,6 +98,15 @@ pub unsafe fn uuid_bytes(datum: Datum) -> [u8; 16] {
 pub unsafe fn jsonb_to_text(datum: Datum) -> String {
     // SAFETY: the output function takes a jsonb and returns a palloc'd C string.
     unsafe { take_cstring(call(pg_sys::jsonb_out, &[Some(datum)])) }
+}
+
+/// # Safety
+/// The container is an array or an object within a jsonb, and has this many bytes.
+pub unsafe fn container_to_text(container: *mut pg_sys::JsonbContainer, bytes: i32) -> String {
+    // SAFETY: the function returns a palloc'd C string, which is copied.
+    unsafe {
+        in_temporary_context(|| take_cstring(pg_sys::JsonbToCString(std::ptr::null_mut(), container, bytes).into()))
+    }
 }
 
 /// # Safety

@@ -44,6 +44,7 @@ pub mod node;
 pub mod node_tags;
 pub mod own_code;
 pub mod own_relations;
+pub mod page_rows;
 pub mod partition;
 pub mod planner;
 pub mod portal;

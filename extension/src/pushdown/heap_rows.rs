@@ -2,8 +2,10 @@
 //!
 //! For a large table, [`parallel_path`] puts a [`sender`] below a Gather, so that each process sends the rows that it reads.
 
+mod comparison;
 mod copy;
 pub mod costs;
+pub mod page_copy;
 pub mod parallel_path;
 pub mod sender;
 
@@ -72,7 +74,7 @@ impl HeapRows {
                 pg_sys::ExecReScan(plan.as_ptr());
             }
             let is_complete = match sender::is_below(plan) {
-                true => rows.share().map(|key| sender::run_all(plan, key)),
+                true => rows.share().map(|key| sender::run_all(plan, key, &self.columns)),
                 false => copy::all_rows(plan, &mut rows),
             };
             pg_sys::MemoryContextSwitchTo(caller);

@@ -70,10 +70,18 @@ impl<'a> Candidates<'a> {
         options: i32,
         params: Params<'a>,
         indexed: List<'a, pg_sys::Oid>,
+        has_many_hot_rows: bool,
     ) -> Self {
         let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
-        let mut pass =
-            Pass { params, may_send_heaps: true, allows_fallible: true, is_cursor, indexed, ..Pass::default() };
+        let mut pass = Pass {
+            params,
+            may_send_heaps: true,
+            allows_fallible: true,
+            is_cursor,
+            indexed,
+            has_many_hot_rows,
+            ..Pass::default()
+        };
         let without_heaps = replace(query, &mut pass);
         Self { pushed: query, without_heaps, pass }
     }
@@ -99,7 +107,8 @@ impl<'a> Candidates<'a> {
 }
 
 /// Plans the query of a [`fallback`]. If its heap rows or its fallible expressions may be the cause, the other parts are
-/// still pushed down. The new plan lacks those, so fallbacks do not nest indefinitely.
+/// still pushed down, and so is the cold part of an aggregation of both tiers. The new plan lacks those, so fallbacks do not
+/// nest indefinitely.
 unsafe fn plan_fallback(
     query: Tree<pg_sys::Query>,
     text: *const std::ffi::c_char,
@@ -111,7 +120,7 @@ unsafe fn plan_fallback(
     if let Some(cause) = cause {
         reasons.record(query, &format!("a fallback with the cause {}", cause.label()));
         let lacks_heaps = cause == FallbackCause::HeapRows;
-        if lacks_heaps || was_fallible {
+        if aggregation::split_all(query) || lacks_heaps || was_fallible {
             let mut pass = Pass {
                 params,
                 may_send_heaps: !lacks_heaps,
@@ -142,6 +151,8 @@ struct Pass<'a> {
     allows_fallible: bool,
     /// Aggregations of tiered tables were left whole for the engine, and must be distributed if it cannot run them.
     has_whole_aggregations: bool,
+    /// The trial has found so many hot rows that sending them is faster than aggregating them in PostgreSQL.
+    has_many_hot_rows: bool,
     /// The tables whose indexes have proved useful in the trial. A LIMIT or a join may be the reason, and sending such a table
     /// would then fetch all its cold rows from the engine, only to return them there.
     indexed: List<'a, pg_sys::Oid>,
@@ -206,7 +217,7 @@ extern "C-unwind" fn replace<'a>(
     }
     if tier::may_read(query) {
         pass.has_whole_aggregations =
-            may_push && gains_from_hot_rows(query) && !late_pruning::may_skip_any(query, pass.params);
+            may_push && gains_from_hot_rows(query, pass) && !late_pruning::may_skip_any(query, pass.params);
         if !pass.has_whole_aggregations {
             aggregation::split_all(query);
         }
@@ -231,9 +242,18 @@ extern "C-unwind" fn replace<'a>(
     Some(original)
 }
 
-/// Whether a query should be tried with whole aggregations of its tiered tables. That is the case if one has many groups, or
-/// if the query reads other cold rows too, which the engine can join only with aggregates that it computes itself.
-fn gains_from_hot_rows(query: Tree<pg_sys::Query>) -> bool {
+/// Whether a query should be tried with whole aggregations of its tiered tables.
+fn gains_from_hot_rows(query: Tree<pg_sys::Query>, pass: &Pass) -> bool {
+    aggregates_many_hot_rows(query, pass) || needs_hot_rows(query)
+}
+
+fn aggregates_many_hot_rows(query: Tree<pg_sys::Query>, pass: &Pass) -> bool {
+    pass.has_many_hot_rows && aggregation::reads_each_row(query)
+}
+
+/// Whether an aggregation of a tiered table has many groups, or the query reads other cold rows too, which the engine can join
+/// only with aggregates that it computes itself.
+fn needs_hot_rows(query: Tree<pg_sys::Query>) -> bool {
     let split = query.copy();
     aggregation::split_all(split) && (reads_cold_outside_split(split) || aggregation::has_large(query))
 }
@@ -359,11 +379,20 @@ fn push_down<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Pos
         pass.reasons.record(query, "a condition that may exclude the cold tier");
         return None;
     }
-    // The comparison with a local plan would miss the cost of many groups.
-    if !(pass.has_whole_aggregations && pushed.heaps.len() == 1 && aggregation::has_large(query)) {
-        let pages = pushed.heaps.iter().map(|heap| fallback_plan::pages_to_send(heap, pass.params));
+    let hot_tiers = Vec::from_iter(pushed.heaps.iter().filter(|heap| heap.is_in_union));
+    let has_many_hot_rows = pass.has_whole_aggregations && aggregates_many_hot_rows(query, pass);
+    let are_cheap = has_many_hot_rows && hot_tiers.iter().all(|heap| heap_rows::costs::is_cheap(heap, pass.params));
+    if has_many_hot_rows && !are_cheap && aggregation::is_divisible(query) && !needs_hot_rows(query) {
+        return None;
+    }
+    // The comparison with a local plan would miss the cost of many groups, and that of PostgreSQL's work on the hot rows.
+    let is_hot_tier_settled = are_cheap && hot_tiers.len() == 1;
+    if is_hot_tier_settled || !(pass.has_whole_aggregations && pushed.heaps.len() == 1 && aggregation::has_large(query))
+    {
+        let open = pushed.heaps.iter().filter(|heap| !(is_hot_tier_settled && heap.is_in_union));
+        let pages = open.map(|heap| fallback_plan::pages_to_send(heap, pass.params));
         pass.heap_pages = pages.fold(pass.heap_pages, u32::saturating_add);
-        pass.sends_only_hot_rows |= pushed.sources == 1 && pushed.sends_hot_rows;
+        pass.sends_only_hot_rows |= pushed.sources == 1 && pushed.sends_hot_rows && !is_hot_tier_settled;
     }
     heap_rows::costs::add_semi_joins(&mut pushed, pass.params);
     let inlined = pass.inlined_functions.into_iter().chain(pushed.inlined_functions);
@@ -399,7 +428,7 @@ fn push_cold_filter<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>) -> 
 fn visit<'a>(query: Tree<'a, pg_sys::Query>, pass: &mut Pass<'a>, place: Position, is_fence: bool) {
     let is_fence = is_fence || may_recheck(query);
     let is_candidate = place != Position::Tiers && query.command_type() == pg_sys::CmdType::CMD_SELECT;
-    if pass.has_whole_aggregations && (!pass.may_send_heaps || !gains_from_hot_rows(query)) {
+    if pass.has_whole_aggregations && (!pass.may_send_heaps || !gains_from_hot_rows(query, pass)) {
         aggregation::split_all(query);
     }
     if is_candidate && reads_cold_outside_split(query) && push_down(query, pass, place, is_fence).is_some() {

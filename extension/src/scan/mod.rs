@@ -5,6 +5,7 @@
 //! [`materialize`] and [`rescan_cache`] answer rescans without another request.
 
 pub mod batch;
+pub mod comparisons;
 pub mod explain;
 pub mod fill;
 pub mod keys;
@@ -12,6 +13,7 @@ pub mod materialize;
 pub mod node;
 pub mod open;
 pub mod output;
+pub mod pages;
 pub mod plan;
 pub mod rescan_cache;
 pub mod shared;

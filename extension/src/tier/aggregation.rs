@@ -1,11 +1,13 @@
 //! Decides which aggregations of a statement are [distributed](super::distribute) over the tiers.
 //!
 //! That pays off if each tier reduces its rows to few groups. With many groups, PostgreSQL would hash or sort nearly all rows
-//! twice, and would then run the rest of the query too, so it is faster to send the hot rows to the engine.
+//! twice, and would then run the rest of the query too, so it is faster to send the hot rows to the engine. The same
+//! holds if there are [many hot rows](coldfront_core::plan_choice::has_many_hot_rows).
 
 use pgrx::pg_sys::{self, Query};
 
 use super::{
+    combine::{self, Kind},
     distribute::{self, distribute, is_grouped},
     limit,
     tiered_table::{self, Tiered},
@@ -49,6 +51,28 @@ pub fn split(query: Tree<Query>) -> bool {
     is_aggregation(query) && distribute(query).is_some()
 }
 
+/// Whether [`split_all`] would change a query.
+pub fn is_divisible(query: Tree<Query>) -> bool {
+    split_all(query.copy())
+}
+
+/// Whether a query or a subquery aggregates a tiered table, and needs each row for that. By itself, a cold tier can often supply
+/// its count and its extremes from the manifests, and an index of the hot tier its extremes and its first groups.
+pub fn reads_each_row(query: Tree<Query>) -> bool {
+    let needs_values = |call: &Tree<pg_sys::Aggref>| {
+        !call.aggdistinct().is_empty() || !matches!(combine::kind(call.aggfnoid()), Some(Kind::Count | Kind::Extreme))
+    };
+    queries(query).into_iter().filter(|inner| is_aggregation(*inner) && !stops_early(*inner)).any(|inner| {
+        let has_keys = !(inner.group_clause().is_empty() && inner.distinct_clause().is_empty());
+        distribute::find_union(inner).is_some()
+            && (has_keys || inner.target_list().own_nodes::<pg_sys::Aggref>().iter().any(needs_values))
+    })
+}
+
+fn stops_early(query: Tree<Query>) -> bool {
+    limit::has_plain_limit(query) && distribute::is_sorted_by_groups(query)
+}
+
 /// Whether a query or a subquery aggregates a tiered table into many groups.
 pub fn has_large(query: Tree<Query>) -> bool {
     queries(query).into_iter().any(|inner| has_many_groups(inner))
@@ -56,10 +80,7 @@ pub fn has_large(query: Tree<Query>) -> bool {
 
 fn has_many_groups(query: Tree<Query>) -> bool {
     let keys = if is_grouped(query) { query.group_clause() } else { query.distinct_clause() };
-    if keys.is_empty()
-        || !is_aggregation(query)
-        || (limit::has_plain_limit(query) && distribute::is_sorted_by_groups(query))
-    {
+    if keys.is_empty() || !is_aggregation(query) || stops_early(query) {
         return false;
     }
     let Some((reader, index)) = distribute::find_union(query) else { return false };

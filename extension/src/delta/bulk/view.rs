@@ -66,6 +66,10 @@ impl View {
         Ok(Self { writes, _reader: Some(reader), lake_writes })
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
     /// Returns the inputs whose files the scan reads in addition to those of the table.
     pub fn inputs(&self) -> Vec<u64> {
         self.writes.iter().filter_map(|write| write.input()).collect()

@@ -253,9 +253,12 @@ impl<'a> Statement<'a> {
     /// Replaces the queries that the engine can run with custom scans. PostgreSQL plans the rest, and reads the remaining
     /// foreign tables through the foreign data wrapper.
     fn plan_with_pushdown(&mut self) -> *mut pg_sys::PlannedStmt {
-        let indexed = self.tables_of_trial().indexed;
+        let Tables { indexed, has_many_hot_rows, .. } = self.tables_of_trial();
         // SAFETY: these are the planner's arguments, and no frame of the hook has a destructor.
-        unsafe { Candidates::new(self.query, self.options, self.params, indexed).plan(self.text, self.options) }
+        unsafe {
+            Candidates::new(self.query, self.options, self.params, indexed, has_many_hot_rows)
+                .plan(self.text, self.options)
+        }
     }
 
     /// Corrects the cost by which the plan cache chooses between generic and custom plans, and the number of rows.

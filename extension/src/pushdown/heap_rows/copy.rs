@@ -1,8 +1,10 @@
-//! Copies the rows of a plan node to an input of the engine. This loop runs for each heap row of a report.
+//! Copies the rows of a plan node to an input of the engine. A sequential scan is read [a page at a
+//! time](super::page_copy), and any other node row by row.
 
 use coldfront_core::allocator;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
+use super::page_copy::PageCopy;
 use crate::{
     convert::KEPT_BUFFER_BYTES,
     engine::row_batches::RowBatches,
@@ -23,8 +25,59 @@ struct Destination<'a> {
 /// The node is initialized, and returns the columns of `rows` in their order.
 pub unsafe fn all_rows(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> Result<bool> {
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
+    // SAFETY: the condition is the same.
+    match unsafe { copy(plan, rows) } {
+        Err(error) if error.sqlstate().starts_with("22") => Ok(false),
+        outcome => outcome.map(|_| true),
+    }
+}
+
+/// Returns the children of an Append that runs each of them once.
+fn partitions(plan: Tree<pg_sys::PlanState>) -> Option<impl Iterator<Item = Tree<pg_sys::PlanState>>> {
+    // SAFETY: the node is initialized, and the state of its pruning is null or valid.
+    let (append, pruning) = unsafe {
+        let append = &*plan.downcast::<pg_sys::AppendState>()?.as_ptr();
+        (append, append.as_prune_state.as_ref())
+    };
+    let chooses =
+        plan.plan().parallel_aware() || append.as_nasyncplans > 0 || pruning.is_some_and(|it| it.do_exec_prune);
+    plan.appended().filter(|_| !chooses)
+}
+
+/// Returns the number of rows.
+///
+/// # Safety
+/// As for [`all_rows`].
+unsafe fn copy(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> Result<u64> {
+    let (children, pages) = (partitions(plan), PageCopy::of(plan));
+    // SAFETY: this does what `ExecProcNode` does around the work of a node. The children of an Append have its columns.
+    unsafe {
+        if children.is_none() && pages.is_none() {
+            return row_by_row(plan, rows);
+        }
+        if !(*plan.as_ptr()).chgParam.is_null() {
+            plan.rescan();
+        }
+        let counts = (*plan.as_ptr()).instrument;
+        counts.as_mut().into_iter().for_each(|counts| pg_sys::InstrStartNode(counts));
+        let copied = match pages {
+            Some(pages) => pages.run(rows),
+            None => children.into_iter().flatten().try_fold((0, 0), |(sum, _), it| Ok((sum + copy(it, rows)?, 0))),
+        };
+        if let Some(counts) = counts.as_mut() {
+            let (returned, discarded) = copied.as_ref().copied().unwrap_or_default();
+            counts.nfiltered1 += discarded as f64;
+            pg_sys::InstrStopNode(counts, returned as f64);
+        }
+        copied.map(|(returned, _)| returned)
+    }
+}
+
+/// # Safety
+/// As for [`all_rows`].
+unsafe fn row_by_row(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> Result<u64> {
     let scratch = PgMemoryContexts::new("coldfront heap row");
-    let columns = rows.targets().len() as i16;
+    let (columns, mut count) = (rows.targets().len() as i16, 0);
     let mut destination = Destination { rows, scratch: scratch.value(), error: None };
     // SAFETY: the loop holds no value with a destructor, and `add` turns a panic into an ERROR. One boundary can therefore
     // serve all rows, instead of one for each call of PostgreSQL.
@@ -36,14 +89,11 @@ pub unsafe fn all_rows(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> 
                 if !add(&raw mut destination, row) {
                     break;
                 }
+                count += 1;
             }
         });
     }
-    match destination.error {
-        None => Ok(true),
-        Some(error) if error.sqlstate().starts_with("22") => Ok(false),
-        Some(error) => Err(error),
-    }
+    destination.error.map_or(Ok(count), Err)
 }
 
 /// Returns false after an error, which it leaves in the destination.

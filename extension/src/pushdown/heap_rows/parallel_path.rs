@@ -7,16 +7,18 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{costs, sender};
-use crate::{
-    convert::{self, target::Target},
-    deparse::heap,
-    pg::{executor::Methods, node, tree::Tree},
-    scan::plan,
+use super::{costs, page_copy, sender};
+use crate::pg::{
+    executor::Methods,
+    node,
+    tree::{List, Tree},
 };
 
 /// Each process connects to the engine, so a few rows are better left to an ordinary Gather.
 const CONNECTION_COST: f64 = 20.0;
+/// One process sends a million rows of a sequential scan in the time that a few workers take to start and to exit. They are
+/// therefore only worth their processor time if they save this many times the cost of starting them.
+const SAVED_STARTS_MIN: f64 = 2.0;
 
 static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMethods {
     CustomName: sender::NAME.as_ptr(),
@@ -24,11 +26,27 @@ static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMeth
     ReparameterizeCustomPathByChild: None,
 });
 
-/// Adds the path to the final relation of a subquery for which [`heap::is_sent`] holds.
+/// Returns the table of a path whose plan will be one sequential scan. PostgreSQL removes the Append above a single partition.
+fn sequential_table(path: Tree<pg_sys::Path>) -> Option<Tree<pg_sys::RelOptInfo>> {
+    // SAFETY: the tag tells the struct, and each path has its relation.
+    unsafe {
+        match path.tag() {
+            Tag::T_AppendPath => {
+                let [only] =
+                    List::<pg_sys::Path>::new((*path.as_ptr().cast::<pg_sys::AppendPath>()).subpaths).exactly()?;
+                sequential_table(only)
+            }
+            _ => (path.pathtype() == Tag::T_SeqScan).then(|| Tree::new((*path.as_ptr()).parent)),
+        }
+    }
+}
+
+/// Adds the path to the final relation of a subquery for which [`crate::deparse::heap::is_sent`] holds.
 #[pg_guard]
 pub extern "C-unwind" fn add(root: Tree<pg_sys::PlannerInfo>, rel: Tree<pg_sys::RelOptInfo>) {
     // The planner keeps the paths sorted by their cost.
     let Some((scan, serial)) = rel.partial_pathlist().first().zip(rel.pathlist().first()) else { return };
+    let share = sequential_table(scan).and_then(|table| page_copy::share_of_cost(root, table));
     let (root, rel, scan) = (root.as_ptr(), rel.as_ptr(), scan.as_ptr());
     // SAFETY: the new paths have the outputs of the scan below them.
     unsafe {
@@ -49,7 +67,14 @@ pub extern "C-unwind" fn add(root: Tree<pg_sys::PlannerInfo>, rel: Tree<pg_sys::
         // The costs of the other paths do not include sending, so this one is credited with what the workers take over.
         let saved = costs::of_sending(serial.rows() - (*scan).rows, (*(*(*scan).pathtarget).exprs).length as usize);
         let path = &mut (*gather).path;
-        path.total_cost = (path.total_cost - saved).max(path.startup_cost) + CONNECTION_COST;
+        let (saved, margin) = match share {
+            Some(share) => {
+                let scanning = (*scan).total_cost - (*scan).startup_cost;
+                (share * saved + (1.0 - share) * scanning, SAVED_STARTS_MIN * pg_sys::parallel_setup_cost)
+            }
+            None => (saved, 0.0),
+        };
+        path.total_cost = (path.total_cost - saved).max(path.startup_cost) + CONNECTION_COST + margin;
         pg_sys::add_path(rel, path);
     }
 }
@@ -65,15 +90,9 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::Plan {
     // SAFETY: the planner passes valid nodes, and has given the child the same outputs as this node.
     unsafe {
-        let column = |entry: *mut pg_sys::TargetEntry| {
-            let (attribute, value) = ((*entry).resno, (*entry).expr.cast());
-            let ty = convert::column_type(pg_sys::exprType(value), pg_sys::exprTypmod(value));
-            Target::new(attribute, ty.expect("only supported columns are sent"), heap::sent_name(attribute))
-        };
-        let columns: Vec<Target> = node::members(targets).into_iter().map(column).collect();
         let scan = node::make::<pg_sys::CustomScan>();
         ((*scan).scan.plan.targetlist, (*scan).custom_scan_tlist) = (targets, node::copy(targets));
-        ((*scan).custom_plans, (*scan).custom_private) = (children, plan::pack(&columns));
+        (*scan).custom_plans = children;
         (*scan).methods = sender::methods();
         scan.cast()
     }

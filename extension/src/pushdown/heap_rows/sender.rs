@@ -12,6 +12,7 @@ use pgrx::{
 
 use super::copy;
 use crate::{
+    convert::target::Target,
     engine::row_batches::RowBatches,
     error::OrRaise,
     pg::{
@@ -19,17 +20,17 @@ use crate::{
         node,
         tree::Tree,
     },
-    scan::plan,
 };
 
 pub const NAME: &CStr = c"Send to Engine";
+const KEY_DIGITS_MAX: usize = u64::MAX.ilog10() as usize + 1;
 
 #[repr(C)]
 struct Sender {
     base: CustomScanState,
     child: *mut PlanState,
-    /// The key of the shared input.
-    key: u64,
+    /// The key of the shared input and its columns, as the leader has serialized them.
+    input: *const [u8],
     has_run: bool,
 }
 
@@ -44,10 +45,10 @@ static EXECUTION: Methods<pg_sys::CustomExecMethods> = Methods(pg_sys::CustomExe
     ReScanCustomScan: Some(rescan),
     MarkPosCustomScan: None,
     RestrPosCustomScan: None,
-    EstimateDSMCustomScan: Some(key_size),
-    InitializeDSMCustomScan: Some(publish_key),
-    ReInitializeDSMCustomScan: Some(publish_key),
-    InitializeWorkerCustomScan: Some(read_key),
+    EstimateDSMCustomScan: Some(shared_size),
+    InitializeDSMCustomScan: Some(share_input),
+    ReInitializeDSMCustomScan: Some(share_input),
+    InitializeWorkerCustomScan: Some(read_input),
     ShutdownCustomScan: None,
     ExplainCustomScan: None,
 });
@@ -68,10 +69,11 @@ pub fn is_below(plan: Tree<PlanState>) -> bool {
 ///
 /// # Safety
 /// [`is_below`] holds for the node.
-pub unsafe fn run_all(gather: Tree<PlanState>, key: u64) -> bool {
-    // SAFETY: `create` has allocated the child. The boundary turns an ERROR into an unwinding panic.
+pub unsafe fn run_all(gather: Tree<PlanState>, key: u64, columns: &[Target]) -> bool {
+    let input = serde_json::to_vec(&(key, columns)).expect("columns can be serialized");
+    // SAFETY: `create` has allocated the child, which uses its input only during this call. The boundary turns an ERROR into an unwinding panic.
     unsafe {
-        (*gather.outer().as_ptr().cast::<Sender>()).key = key;
+        (*gather.outer().as_ptr().cast::<Sender>()).input = &raw const input[..];
         pg_sys::ffi::pg_guard_ffi_boundary(|| executor::next_row(gather)).is_none()
     }
 }
@@ -99,15 +101,15 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
 
 #[pg_guard]
 unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: `begin` has initialized the node, and its plan lists the columns that the child returns.
+    // SAFETY: `begin` has initialized the node, and the input lists the columns that the child returns.
     unsafe {
         let sender = &mut *node.cast::<Sender>();
         if std::mem::replace(&mut sender.has_run, true) {
             return std::ptr::null_mut();
         }
-        let planned = sender.base.ss.ps.plan.cast::<pg_sys::CustomScan>();
-        let mut rows = RowBatches::for_query(plan::unpack(Tree::new(planned).custom_private()));
-        rows.join(sender.key).or_raise();
+        let (key, columns) = serde_json::from_slice(&*sender.input).expect("the leader has serialized the input");
+        let mut rows = RowBatches::for_query(columns);
+        rows.join(key).or_raise();
         if !copy::all_rows(Tree::new(sender.child), &mut rows).or_raise() {
             return pg_sys::ExecStoreAllNullTuple(sender.base.ss.ss_ScanTupleSlot);
         }
@@ -133,21 +135,28 @@ unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
     unsafe { pg_sys::ExecEndNode((*node.cast::<Sender>()).child) };
 }
 
-unsafe extern "C-unwind" fn key_size(_node: *mut CustomScanState, _context: *mut pg_sys::ParallelContext) -> usize {
-    size_of::<u64>()
+/// The input is shared after its length. A rescan has the same columns, but its key may have more digits.
+unsafe extern "C-unwind" fn shared_size(node: *mut CustomScanState, _context: *mut pg_sys::ParallelContext) -> usize {
+    // SAFETY: `create` has allocated the node.
+    size_of::<usize>() + unsafe { (*node.cast::<Sender>()).input.len() } + KEY_DIGITS_MAX
 }
 
 /// Runs in the leader before the workers are started, also for a rescan.
-unsafe extern "C-unwind" fn publish_key(
+unsafe extern "C-unwind" fn share_input(
     node: *mut CustomScanState,
     _context: *mut pg_sys::ParallelContext,
     shared: *mut c_void,
 ) {
-    // SAFETY: `shared` is aligned, and has the size that `key_size` returned.
-    unsafe { shared.cast::<u64>().write((*node.cast::<Sender>()).key) };
+    // SAFETY: only `run_all` runs the Gather. `shared` is aligned, and has the size that `shared_size` returned.
+    unsafe {
+        let (input, length) = (&*(*node.cast::<Sender>()).input, shared.cast::<usize>());
+        length.write(input.len());
+        length.add(1).cast::<u8>().copy_from(input.as_ptr(), input.len());
+    }
 }
 
-unsafe extern "C-unwind" fn read_key(node: *mut CustomScanState, _table: *mut pg_sys::shm_toc, shared: *mut c_void) {
-    // SAFETY: the leader has written the key, and does not change it while workers run.
-    unsafe { (*node.cast::<Sender>()).key = shared.cast::<u64>().read() };
+unsafe extern "C-unwind" fn read_input(node: *mut CustomScanState, _table: *mut pg_sys::shm_toc, shared: *mut c_void) {
+    let length = shared.cast::<usize>();
+    // SAFETY: the leader has written the input, and does not change it while workers run.
+    unsafe { (*node.cast::<Sender>()).input = std::ptr::slice_from_raw_parts(length.add(1).cast(), length.read()) };
 }

@@ -26,8 +26,8 @@ use crate::{
         tree::Tree,
         tuples, types,
     },
-    scan::output::Output,
-    table::{lake::Lake, scan::comparisons},
+    scan::{comparisons, output::Output},
+    table::lake::Lake,
     validity::{Basis, Facts},
 };
 

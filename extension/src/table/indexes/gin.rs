@@ -23,7 +23,7 @@ use crate::{
         handles::Rel,
         tree::{Kind, Tree},
     },
-    table::scan::comparisons,
+    scan::comparisons,
 };
 
 /// Follows the number of the column in the placeholder. No encoded value begins with this byte.

@@ -6,7 +6,7 @@ use pgrx::pg_sys::{self, Oid};
 use super::encoding::Encoding;
 use crate::{
     pg::{catalog, collation, functions, handles::Rel, tree::Tree, types},
-    table::scan::comparisons::may_ignore_collation,
+    scan::comparisons::may_ignore_collation,
     validity::Facts,
 };
 

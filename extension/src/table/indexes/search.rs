@@ -15,7 +15,8 @@ use crate::{
         functions,
         tree::{Kind, Tree},
     },
-    table::scan::{comparisons, sort_keys::SortKey},
+    scan::comparisons,
+    table::scan::sort_keys::SortKey,
 };
 
 /// An expression that does not depend on the row, and the type as which its operator takes it.

@@ -39,9 +39,10 @@ use crate::{
         node,
         tree::{List, Set, Tree, or_null},
     },
+    scan::comparisons,
     table::{
         lake::Lake,
-        scan::{cold_bounds::ColdBounds, comparisons, custom_scan, lookups, sort_keys::SortKey},
+        scan::{cold_bounds::ColdBounds, custom_scan, lookups, sort_keys::SortKey},
         system_columns::xmin,
     },
 };
@@ -427,7 +428,9 @@ unsafe extern "C-unwind" fn plan(
             true => PushdownCost::default(),
             false => {
                 let cheapest = if notes.need.is_some() { notes.cheapest_heap_part } else { path.total_cost() };
-                pushdown_cost::estimate(root, (rel, cheapest), cold.as_ref(), |path| Some(Notes::of(path)?.heap_part))
+                let hot_rows = (!is_joined && !subqueries::is_in_expression(root)).then_some(notes.heap_part.1);
+                let heap_cost = |path: Tree<pg_sys::Path>| Some(Notes::of(path)?.heap_part);
+                pushdown_cost::estimate(root, (rel, cheapest), hot_rows, cold.as_ref(), heap_cost)
             }
         },
     });

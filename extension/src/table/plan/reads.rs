@@ -29,11 +29,8 @@ use crate::{
         privilege,
         tree::{Builder, List, Params, Step, Tree, Walk},
     },
-    table::{
-        lake::Lake,
-        restore,
-        scan::{comparisons, lookups},
-    },
+    scan::comparisons,
+    table::{lake::Lake, restore, scan::lookups},
     tier::{self, Tiered, cold_partitions},
 };
 

@@ -48,7 +48,7 @@ use crate::{
         tree::{List, Step, Tree},
         xact,
     },
-    scan::verification,
+    scan::{pages::TableScanNode, verification},
     table::{
         access::{bypass, old_rows},
         lake::Lake,
@@ -86,7 +86,7 @@ struct State {
 
 #[repr(C)]
 struct Node {
-    base: CustomScanState,
+    base: TableScanNode,
     /// The executor's memory context owns the state.
     state: *mut State,
 }
@@ -134,8 +134,8 @@ unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sy
     // SAFETY: the struct begins with the node that the tag names.
     unsafe {
         let node: *mut Node = node::make_extended(Tag::T_CustomScanState);
-        ((*node).base.methods, (*node).base.slotOps) =
-            (&raw const EXEC_METHODS.0, &raw const pg_sys::TTSOpsBufferHeapTuple);
+        let base = &mut (*node).base.base;
+        (base.methods, base.slotOps) = (&raw const EXEC_METHODS.0, &raw const pg_sys::TTSOpsBufferHeapTuple);
         node.cast()
     }
 }
@@ -154,8 +154,22 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, _estate: *mut pg_s
         let scan = TableScan::new(node);
         let child = scan.planned().custom_plans().first().map(|child| hot_paths::begin(child, scan.estate(), flags));
         (*node).custom_ps = node::list(child.map(Tree::as_ptr));
-        (*node.cast::<Node>()).state = scan.memory().keep(initial_state(scan, child, flags));
+        let state = initial_state(scan, child, flags);
+        let State { plan, cold, costly, .. } = &state;
+        let is_sequential = plan.has_only_hot_rows && child.is_none() && plan.index.is_none() && plan.order.is_empty();
+        if is_sequential && !plan.is_fetched_again && costly.is_none() && cold.nested.view.is_empty() {
+            (*node.cast::<Node>()).base.advance = Some(advance);
+        }
+        (*node.cast::<Node>()).state = scan.memory().keep(state);
     }
+}
+
+/// See [`crate::scan::pages::Advance`].
+unsafe fn advance(node: *mut pg_sys::ScanState) -> Option<pg_sys::TableScanDesc> {
+    // SAFETY: `begin` has initialized the node.
+    let (scan, State { heap, cold, .. }) = unsafe { parts(node.cast()) };
+    scan.memory().run(|| heap.next(scan, &cold.nested.view))?;
+    Some(heap.sequential_scan().expect("the node has neither a child nor a key"))
 }
 
 fn initial_state(scan: TableScan, child: Option<Tree<'static, pg_sys::PlanState>>, flags: i32) -> State {

@@ -7,9 +7,9 @@ use std::ffi::CString;
 
 use pgrx::pg_sys;
 
-use super::comparisons::attributes;
 use crate::{
     pg::{catalog, tree::Tree},
+    scan::comparisons::attributes,
     table::lake::Lake,
 };
 

@@ -2,13 +2,13 @@
 
 use pgrx::pg_sys;
 
-use super::comparisons::{Equality, equality};
 use crate::{
     pg::{
         functions,
         handles::{OpenRel, Rel},
         tree::Tree,
     },
+    scan::comparisons::{Equality, equality},
     table::plan::rebuilt_indexes,
 };
 

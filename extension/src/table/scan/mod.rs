@@ -3,7 +3,6 @@
 
 pub(super) mod cold_bounds;
 pub mod cold_scan;
-pub(super) mod comparisons;
 pub mod custom_scan;
 pub(super) mod large_values;
 pub(super) mod lookups;

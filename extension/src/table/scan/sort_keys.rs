@@ -3,11 +3,11 @@
 use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    cold_bounds::{ColdBounds, ColumnBound},
-    comparisons::{attributes, own_column},
+use super::cold_bounds::{ColdBounds, ColumnBound};
+use crate::{
+    pg::{catalog, compat, expressions, handles::Slot, tree::Tree, types},
+    scan::comparisons::{attributes, own_column},
 };
-use crate::pg::{catalog, compat, expressions, handles::Slot, tree::Tree, types};
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct SortKey {

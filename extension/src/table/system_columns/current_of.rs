@@ -35,13 +35,11 @@ use crate::{
         tree::{Tree, Walk},
         xact,
     },
+    scan::comparisons,
     table::{
         access::old_rows,
         lake::Lake,
-        scan::{
-            cold_scan::{ColdScan, Request},
-            comparisons,
-        },
+        scan::cold_scan::{ColdScan, Request},
         tid,
     },
     txn::joint,

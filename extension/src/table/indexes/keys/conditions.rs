@@ -13,7 +13,7 @@ use crate::{
         tree::{Tree, Walk},
         types,
     },
-    table::scan::comparisons::may_ignore_collation,
+    scan::comparisons::may_ignore_collation,
     tier,
 };
 

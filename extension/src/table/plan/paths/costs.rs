@@ -21,9 +21,10 @@ use crate::{
         expressions,
         tree::{List, Tree},
     },
+    scan::comparisons,
     table::{
         lake::Lake,
-        scan::{cold_bounds::ColdBounds, comparisons, sort_keys::SortKey},
+        scan::{cold_bounds::ColdBounds, sort_keys::SortKey},
     },
     tier::bounds,
 };

@@ -24,10 +24,8 @@ use crate::{
         node,
         tree::{List, Tree},
     },
-    table::{
-        lake::Lake,
-        scan::{comparisons, large_values},
-    },
+    scan::comparisons,
+    table::{lake::Lake, scan::large_values},
 };
 
 /// A query that is expected to need more than this share of the matching rows gains too little.

@@ -17,10 +17,10 @@ use crate::{
         catalog,
         tree::{Kind, Tree, Walk},
     },
+    scan::comparisons::{self, attributes},
     table::{
         indexes::{description::Indexes, observations},
         lake::Lake,
-        scan::comparisons::{self, attributes},
     },
 };
 

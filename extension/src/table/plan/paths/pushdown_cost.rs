@@ -16,10 +16,12 @@ const DECORRELATED_ROW_COST: f64 = 0.02;
 const JOINED_HEAP_ROW_COST: f64 = 0.015;
 
 /// The scan reads `scanned`, whose heap part costs at least `cheapest`. `scan` is missing if the cold rows are not needed.
+/// `hot_rows` are those of its heap part, unless it is repeated for outer rows.
 /// `heap_cost` returns the cost and the rows of the heap part for a path of a real table, and `None` for any other path.
 pub fn estimate(
     root: Tree<PlannerInfo>,
     (scanned, cheapest): (Tree<RelOptInfo>, f64),
+    hot_rows: Option<f64>,
     scan: Option<&Scan>,
     heap_cost: impl Fn(Tree<pg_sys::Path>) -> Option<(f64, f64)>,
 ) -> PushdownCost {
@@ -29,8 +31,7 @@ pub fn estimate(
         in_parallel(cost + if is_join { rows * JOINED_HEAP_ROW_COST } else { 0.0 })
     };
     let of_relation = |rel: Tree<RelOptInfo>| {
-        let entry = root.entry(rel.relid());
-        (entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && !entry.inh()).then_some(())?;
+        is_leaf(root, rel).then_some(())?;
         // The only relation of a query shares its paths with the steps above it, such as the sort. Those have freed the
         // paths that they found too costly, without removing them from this relation's list.
         if !is_join && rel == scanned && rel.top_parent().is_none() {
@@ -39,7 +40,20 @@ pub fn estimate(
         rel.pathlist().iter().filter(|path| path.param_info().is_none()).map(of_path).reduce(f64::min)
     };
     let level = (root.as_ptr() as usize, root.relations().filter_map(of_relation).sum());
-    PushdownCost { level, ..scan.map(|scan| of_cold_rows(scan, is_join)).unwrap_or_default() }
+    let of_table = root.relations().filter(|rel| *rel != scanned && is_leaf(root, *rel));
+    let partitions = of_table.filter(|rel| rel.top_parent().is_some() && rel.top_parent() == scanned.top_parent());
+    let hot_rows = hot_rows.map_or(0.0, |own| own + partitions.map(|rel| heap_rows(rel, &heap_cost)).sum::<f64>());
+    PushdownCost { level, hot_rows, ..scan.map(|scan| of_cold_rows(scan, is_join)).unwrap_or_default() }
+}
+
+fn is_leaf(root: Tree<PlannerInfo>, rel: Tree<RelOptInfo>) -> bool {
+    let entry = root.entry(rel.relid());
+    entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && !entry.inh()
+}
+
+fn heap_rows(rel: Tree<RelOptInfo>, heap_cost: impl Fn(Tree<pg_sys::Path>) -> Option<(f64, f64)>) -> f64 {
+    let path = rel.pathlist().iter().find(|path| path.param_info().is_none());
+    path.map_or(0.0, |path| heap_cost(path).map_or(path.rows(), |(_, rows)| rows))
 }
 
 fn of_cold_rows(scan: &Scan, is_join: bool) -> PushdownCost {

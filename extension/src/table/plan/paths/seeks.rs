@@ -17,6 +17,7 @@ use crate::{
         expressions, functions,
         tree::{Step, Tree, Walk},
     },
+    scan::comparisons,
     table::{
         indexes::{
             description::{ColdIndex, Indexes},
@@ -24,7 +25,6 @@ use crate::{
         },
         lake::Lake,
         scan::{
-            comparisons,
             custom_scan::{SKIPPED_ROWS_MIN, SeekPlan},
             sort_keys::SortKey,
         },

@@ -9,7 +9,7 @@
 
 use std::{cell::RefCell, collections::VecDeque};
 
-use coldfront_core::plan_choice::{PlannedScan, Verdict, judge, pushdown_cost};
+use coldfront_core::plan_choice::{PlannedScan, Verdict, has_many_hot_rows, judge, pushdown_cost};
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag},
@@ -144,6 +144,8 @@ pub struct Tables<'a> {
     pub partitions: List<'a, pg_sys::Oid>,
     /// This should keep its scan if pushdown leaves one of its conditions to PostgreSQL.
     pub candidate: Candidate,
+    /// The engine should aggregate the hot rows too.
+    pub has_many_hot_rows: bool,
 }
 
 impl<'a> Trial<'a> {
@@ -190,6 +192,7 @@ extern "C-unwind" fn conclude(
     let with_indexes = scans.is_some();
     let pushdown_cost = scans.as_deref().map_or(0.0, pushdown_cost);
     let scanned = Vec::from_iter(scans.iter().flatten().filter(|scan| scan.scans_lake).map(|scan| scan.table));
+    let has_many_hot_rows = scans.as_deref().is_some_and(has_many_hot_rows);
     let verdict = match scans {
         _ if !may_be_short => Verdict::PushDown { except: Vec::new() },
         _ if gucs::indexes::forced_plan() != ForcedPlan::Off => Verdict::Short,
@@ -203,6 +206,6 @@ extern "C-unwind" fn conclude(
     let list = |tables: Vec<pg_sys::Oid>| unsafe { List::new(node::oid_list(tables)) };
     let [indexed, scanned] = [except, scanned].map(|tables| list(tables.into_iter().map(pg_sys::Oid::from).collect()));
     let partitions = list(partitions::since(mark.0, with_indexes));
-    let tables = Tables { indexed, scanned, partitions, candidate: local_conditions::since(mark.0) };
+    let tables = Tables { indexed, scanned, partitions, candidate: local_conditions::since(mark.0), has_many_hot_rows };
     Trial { planned, is_short: false, pushdown_cost, tables }
 }

@@ -13,7 +13,8 @@ use crate::{
     catalog::table::Table,
     fdw::estimate,
     pg::tree::{Kind, Tree, Walk},
-    table::{indexes::search::Test, scan::comparisons},
+    scan::comparisons,
+    table::indexes::search::Test,
 };
 use scope::{Rows, Scope};
 

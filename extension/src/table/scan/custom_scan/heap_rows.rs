@@ -195,6 +195,11 @@ impl HeapRows {
         found
     }
 
+    /// Returns heap's scan if it has supplied the last row.
+    pub fn sequential_scan(&self) -> Option<pg_sys::TableScanDesc> {
+        if let Phase::Sequential(scan, _) = self.phase { Some(scan) } else { None }
+    }
+
     /// Returns the child if it has supplied the last row.
     pub fn running_child(&self) -> Option<Tree<'static, pg_sys::PlanState>> {
         if let Phase::Child(child) = self.phase { Some(child) } else { None }

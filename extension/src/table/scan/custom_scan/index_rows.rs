@@ -23,6 +23,7 @@ use crate::{
     engine::row_set::RowSet,
     error::Result,
     pg::{executor::Expression, handles::Slot, interrupts, memory::Memory, tree::Tree},
+    scan::comparisons,
     table::{
         indexes::{
             bitmap::{Bitmap, Evaluation},
@@ -30,7 +31,7 @@ use crate::{
             reader::{Found, Reader, Rows},
             search::{Operand, Search, Test},
         },
-        scan::{comparisons, sort_keys::Comparator},
+        scan::sort_keys::Comparator,
     },
 };
 

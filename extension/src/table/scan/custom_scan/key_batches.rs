@@ -17,14 +17,8 @@ use crate::{
         memory::{Memory, in_temporary_context},
         tree::Tree,
     },
-    table::{
-        access::old_rows,
-        scan::{
-            cold_scan::ColdScan,
-            comparisons::{self, Equality},
-        },
-        tid,
-    },
+    scan::comparisons::{self, Equality},
+    table::{access::old_rows, scan::cold_scan::ColdScan, tid},
 };
 
 /// With more rows for each key than this, a batch that exceeds the memory gains nothing over a query for each key.

@@ -9,10 +9,7 @@ use std::rc::Rc;
 use pgrx::pg_sys;
 
 use super::{plan::Plan, table_scan::TableScan};
-use crate::{
-    pg::tree::Tree,
-    table::scan::{comparisons, sort_keys::SortKey},
-};
+use crate::{pg::tree::Tree, scan::comparisons, table::scan::sort_keys::SortKey};
 
 /// A further request would cost more than building fewer rows than this.
 pub const SKIPPED_ROWS_MIN: u32 = 64;
