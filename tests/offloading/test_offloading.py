@@ -157,6 +157,26 @@ def test_only_files_with_old_rows_leave(keyed_site, bucket_store):
         assert differences(db, "events") == []
 
 
+def test_omitted_arguments_keep_their_values(keyed_site, bucket_store):
+    bucket, megabyte = bucket_store.new_bucket(), 1024**2
+
+    def policy_after(arguments, target=bucket):
+        db.execute(f"CALL coldfront.offload(%s{arguments and ', ' + arguments})", [target])
+        return db.execute("SELECT older_than::text, min_bytes FROM coldfront._offload_policy('facts')").fetchone()
+
+    with keyed_site.connect() as db:
+        create_files(db, "facts")
+        assert policy_after("") == (None, 4 * megabyte)
+        assert policy_after("older_than => '1 year'") == ("1 year", 4 * megabyte)
+        assert policy_after("min_size => '8 kB'") == policy_after("", None) == policy_after("'facts'") == ("1 year", 8192)
+        assert stub_files(keyed_site.pg) == {}
+        assert policy_after("'facts', older_than => '0'") == policy_after("'facts', min_size => NULL") == (None, 8192)
+        assert large_files(keyed_site.pg) == []
+        assert policy_after("'facts', min_size => '4 MB'") == (None, 4 * megabyte)
+        # A call for all tables replaces the policy of a single one.
+        assert policy_after("") == ("1 year", 8192)
+
+
 def test_maintenance_offloads_new_files_and_new_tables(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db:

@@ -284,7 +284,7 @@ def test_lookups_go_on_across_offloading_and_then_read_single_pages_from_the_dis
         offload(administrator, bucket := bucket_store.new_bucket(), "events", "older_than => '10 years'")
         # The engine now knows the footers, so a quick lookup is the first to need the disk cache.
         look_up(db, [key for key in range(1, 55_000, 5000) for _ in range(2)])
-        offload(administrator, bucket, "events")
+        offload(administrator, bucket, "events", "older_than => '0'")
         assert large_files(keyed_site.pg) == []
         # The engine keeps a local file open for a second.
         time.sleep(1.1)

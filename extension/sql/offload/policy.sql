@@ -2,12 +2,13 @@
 
 CREATE OR REPLACE PROCEDURE coldfront.offload(bucket text, relation regclass DEFAULT NULL,
                                               older_than interval DEFAULT NULL, publish interval DEFAULT NULL,
-                                              min_size text DEFAULT '4 MB', dry_run boolean DEFAULT false)
+                                              min_size text DEFAULT NULL, dry_run boolean DEFAULT false)
     LANGUAGE c AS 'MODULE_PATHNAME', 'offload_wrapper';
 COMMENT ON PROCEDURE coldfront.offload IS
     'Moves the data files of all tables, or of "relation", to a bucket, now and from now on. If "bucket" is NULL, it '
     'brings them back. Files stay on the disk if they are smaller than "min_size", or have rows that are not '
-    '"older_than". With "publish", the tables are also published in the bucket, and refreshed this often';
+    '"older_than". With "publish", the tables are also published in the bucket, and refreshed this often. Omitted '
+    'arguments keep their values. At first, "min_size" is 4 MB, and "older_than" is zero, which means any age';
 
 -- Replaces a data file with a stub file, or with NULL removes the stub file of one that has returned.
 CREATE OR REPLACE FUNCTION coldfront._switch_file(p_file text, p_stub jsonb) RETURNS bigint
@@ -234,6 +235,7 @@ BEGIN
 END
 $$;
 
+-- Checks the arguments of a call, in which those that were omitted are NULL.
 CREATE OR REPLACE FUNCTION coldfront._check_offload_policy(p coldfront.offload_policy) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -243,7 +245,7 @@ BEGIN
     IF coldfront._embedded_warehouse() IS DISTINCT FROM coldfront._default_warehouse() THEN
         RAISE EXCEPTION 'coldfront: only the files of the default warehouse can be offloaded'
             USING ERRCODE = '55000', DETAIL = 'This database has a REST catalog, or coldfront.warehouse is set.';
-    ELSIF (p.min_bytes >= 0) IS NOT TRUE THEN
+    ELSIF p.min_bytes < 0 THEN
         RAISE EXCEPTION 'coldfront: min_size must be a size such as 4 MB' USING ERRCODE = '22023';
     ELSIF p.older_than NOT BETWEEN '0' AND '1000 years' THEN
         RAISE EXCEPTION 'coldfront: older_than must be between zero and 1000 years' USING ERRCODE = '22023';
@@ -269,8 +271,10 @@ CREATE OR REPLACE FUNCTION coldfront._set_offload_policy(p_bucket text, p_table 
                                                          p_caller oid)
     RETURNS timestamptz LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v coldfront.offload_policy := (coalesce(p_table, 0), coldfront._bucket_url(p_bucket), p_older_than,
-                                   pg_size_bytes(p_min_size), gen_random_uuid(), clock_timestamp());
+    v        coldfront.offload_policy := (coalesce(p_table, 0), coldfront._bucket_url(p_bucket),
+                                          nullif(p_older_than, '0'), pg_size_bytes(p_min_size), gen_random_uuid(),
+                                          clock_timestamp());
+    v_former coldfront.offload_policy;
 BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._await_relocation(), coldfront._check_offload_policy(v);
     PERFORM coldfront._check_offload_publishing(p_caller, v.bucket, p_table, p_publish);
@@ -283,6 +287,10 @@ BEGIN
         PERFORM coldfront._announce_secret_change();
         PERFORM coldfront._ask_bucket(v.bucket, '{"action": "probe"}');
     END IF;
+    -- Omitted arguments keep the values that are in force for the table, even while its files are back on the disk.
+    SELECT * INTO v_former FROM coldfront._offload_policy(v.relation);
+    v.older_than := nullif(coalesce(p_older_than, v_former.older_than), '0');
+    v.min_bytes := coalesce(v.min_bytes, v_former.min_bytes, pg_size_bytes('4 MB'));
     -- A call also decides for the tables below its own.
     DELETE FROM coldfront.offload_policy AS p
      WHERE v.relation = ANY (coldfront._policy_holders(p.relation))

@@ -29,7 +29,7 @@ DIRECTORIES = "SELECT coldfront._metadata_location(iceberg_table) FROM coldfront
 def set_policy(scene: Scene, bucket: str | None, name: str | None, more: str = "") -> None:
     scene.policy_changes.append(bucket)
     with scene.site.connect() as db:
-        offload(db, bucket, name, more if bucket else "", OFFLOADED_SIZE)
+        offload(db, bucket, name, more if bucket and more else "older_than => '0'", OFFLOADED_SIZE)
 
 
 @action(errors=OTHER_OFFLOAD, weight=4)
