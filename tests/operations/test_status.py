@@ -91,6 +91,13 @@ def test_the_saving_of_an_iceberg_table_comes_from_its_statistics(db):
     assert_figures(db, 0, 12000)
 
 
+def test_the_view_shows_the_retention_period(db):
+    db.execute(f"CREATE TABLE t {COLUMNS}")
+    for arguments, shown in ("'ts', '50 days'", None), ("'ts', retention_period => '2 years'", "2 years"), ("hot_period => '60 days'", "2 years"):
+        db.execute(f"CALL coldfront.tier_table('t', {arguments})")
+        assert db.execute("SELECT retention_period::text FROM coldfront.status").fetchall() == [(shown,)]
+
+
 def test_who_may_watch(bare, db):
     db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
     with bare.connect(user="watcher") as watcher, bare.connect(user="stranger") as stranger:

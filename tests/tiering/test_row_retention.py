@@ -124,6 +124,16 @@ def test_values_that_are_no_times_do_not_expire(db, archiver):
     assert ids(db) == [1, 2]
 
 
+@pytest.mark.postgres(17, "infinite intervals")
+def test_an_infinite_period_ends_retention(db, archiver):
+    db.execute(f"CREATE TABLE t (id int, ts timestamptz); INSERT INTO t {ROWS}; {TIER}; {RETAIN}")
+    fails(db, RETAIN.replace("1 year", "-infinity"), "22023")
+    db.execute(RETAIN.replace("1 year", "infinity"))
+    assert db.execute("SELECT retention_period FROM coldfront.partition_config").fetchall() == [(None,)]
+    archiver.run("s.t")
+    assert ids(db) == list(range(1, 31))
+
+
 def test_the_server_deletes_by_itself(stack, db):
     db.execute(f"CREATE TABLE t (id int, ts timestamptz); INSERT INTO t {ROWS}; {TIER}; {RETAIN}; RESET ROLE")
     db.execute("ALTER SYSTEM SET coldfront.maintenance_naptime = '1s'")

@@ -12,6 +12,8 @@ COMMENT ON COLUMN coldfront.status.cold_size IS
 COMMENT ON COLUMN coldfront.status.saved IS 'The space that all rows would take in a heap table, less the two sizes';
 COMMENT ON COLUMN coldfront.status.state IS '"ok", or one word for what is happening or wrong';
 COMMENT ON COLUMN coldfront.status.in_bucket IS 'The part of "cold_size" that has been offloaded';
+COMMENT ON COLUMN coldfront.status.retention_period IS
+    'The age at which rows are deleted, or NULL if they are kept forever';
 
 COMMENT ON COLUMN coldfront.offload_status.relation IS 'The table, or a partition that is tiered by rows';
 COMMENT ON COLUMN coldfront.offload_status.bucket IS 'Where its files belong, or NULL for the disk';

@@ -238,6 +238,12 @@ COMMENT ON FUNCTION coldfront.table_status IS
 CREATE OR REPLACE VIEW coldfront.status AS
     SELECT relation, hot_period, hot_rows, cold_rows, pg_catalog.pg_size_pretty(hot_bytes) AS hot_size,
            pg_catalog.pg_size_pretty(cold_bytes) AS cold_size, pg_catalog.pg_size_pretty(saved_bytes) AS saved, state,
-           pg_catalog.pg_size_pretty(coldfront._bucket_bytes(relation, state)) AS in_bucket
-      FROM coldfront.table_status();
+           pg_catalog.pg_size_pretty(coldfront._bucket_bytes(relation, state)) AS in_bucket,
+           -- Users' views may depend on table_status(), so its result cannot gain a column.
+           (SELECT p.retention_period
+              FROM pg_catalog.pg_class AS c
+              JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace
+              JOIN coldfront.partition_config AS p ON (p.schema_name, p.table_name) = (n.nspname, c.relname)
+             WHERE c.oid = s.relation::pg_catalog.oid) AS retention_period
+      FROM coldfront.table_status() AS s;
 COMMENT ON VIEW coldfront.status IS 'Where the rows of each table are, the space that this saves, and its state';

@@ -273,6 +273,11 @@ BEGIN
     -- A guess is confirmed by naming the column, and by a retention period that an administrator has set.
     v_config.is_column_guessed := time_column IS NULL AND v_config.retention_period IS NULL
                                   AND coldfront._may_be_guessed(v_config);
+    -- NULL keeps the retention period, so infinity ends it. PostgreSQL 16 cannot read that literal.
+    IF NOT isfinite(retention_period) AND retention_period > '0' THEN
+        retention_period := NULL;
+        v_config.retention_period := NULL;
+    END IF;
     SELECT coalesce(time_column, v_config.time_column), coalesce(hot_period, v_config.hot_period),
            coalesce(retention_period, v_config.retention_period), coalesce(lower(time_unit), v_config.id_scheme),
            coalesce(lower(period), v_config.period), coalesce(premake, v_config.premake),
