@@ -80,3 +80,20 @@ def test_summarizing_a_range_is_not_an_index_build(bare):
         db.execute("SET enable_seqscan = off")
         for statement in STATEMENTS:
             assert outcome(db, statement, cold) == outcome(db, statement, heap), statement
+
+
+@pytest.mark.parametrize("form", ["rows", "partitions-wal", "partitioned-rows"])
+def test_brin_on_the_time_column_causes_no_warning(bare, form):
+    notices = []
+    with bare.connect() as db:
+        db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        cold, _ = twins(bare, db, "quiet", form)
+        assert [notice for notice in notices if "will not cover" in notice] == []
+        for columns, is_reported in ("ts", False), ("ts, v", True), ("(v + 1)", True):
+            notices.clear()
+            db.execute(f"CREATE INDEX ON {cold} USING brin ({columns})")
+            assert any("cannot cover" in notice for notice in notices) == is_reported, columns
+        query = "SELECT remedy FROM coldfront.check('1 min') WHERE part = 'indexes' AND problem ~ %s"
+        reported = [remedy.split()[3] for (remedy,) in db.execute(query, [f" of {cold}(_old|_new)? cannot cover"]).fetchall()]
+        definitions = {db.execute("SELECT pg_get_indexdef(%s::regclass)", [index]).fetchone()[0].split(" USING brin ")[1] for index in reported}
+        assert definitions == {"(id)", "(ts, v)", "(((v + 1)))"}

@@ -164,7 +164,7 @@ def test_partitions_are_advised_with_their_loss_if_rows_are_impossible(owner):
 
 @pytest.mark.parametrize("table", ["plain", "parted"])
 def test_the_indexes_that_would_lose_cold_rows_are_named_with_their_use(owner, schema, table):
-    owner.execute(f"""{PARTED}; CREATE TABLE plain AS TABLE parted; CREATE INDEX ON {table} (ts);
+    owner.execute(f"""{PARTED}; CREATE TABLE plain AS TABLE parted; CREATE INDEX ON {table} (ts); CREATE INDEX ON {table} USING brin (ts);
                       CREATE INDEX accepted ON {table} USING spgist (during) WHERE ts IS NULL; COMMENT ON INDEX accepted IS 'Hot rows only';
                       CREATE INDEX by_period ON {table} USING gist (during)""")
     line = f"* index {schema}.by_period (idx_scan = {{}}) covers only hot rows."

@@ -64,3 +64,15 @@ GRANT SELECT ON coldfront.index_status TO coldfront_admin, pg_monitor;
 
 CREATE OR REPLACE FUNCTION coldfront._would_cover(p_index oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_would_cover_wrapper';
+
+-- Whether an index is a BRIN index on the time column alone. The engine skips cold rows by their times without it, so
+-- nothing is lost. extension/src/ddl/lake_changes/indexes.rs has the same rule for CREATE INDEX.
+CREATE OR REPLACE FUNCTION coldfront._is_brin_on(p_index oid, p_time_column name) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_index AS i
+                     JOIN pg_class AS c ON c.oid = i.indexrelid
+                     JOIN pg_am AS m ON m.oid = c.relam
+                     JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (i.indrelid, i.indkey[0])
+                    WHERE i.indexrelid = p_index AND m.amname = 'brin' AND i.indnatts = 1
+                      AND a.attname = p_time_column);
+$$;

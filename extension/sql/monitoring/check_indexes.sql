@@ -8,6 +8,14 @@ CREATE OR REPLACE FUNCTION coldfront._one_line_literal(p_text text) RETURNS text
                                     E'\t', '\t') END;
 $$;
 
+-- Returns the column that divides the tiers of a registered table, or NULL for an Iceberg table.
+CREATE OR REPLACE FUNCTION coldfront._tier_column(p_schema name, p_table name) RETURNS name
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(w.partition_column, (coldfront._table(v)).time_column::name)
+      FROM coldfront.tiered_views AS v LEFT JOIN coldfront.archive_watermark AS w USING (schema_name, table_name)
+     WHERE (schema_name, table_name) = (p_schema, p_table);
+$$;
+
 -- p_wait is NULL if the lake is unavailable. An index that nobody has used is no problem.
 CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
@@ -39,7 +47,10 @@ CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
                                   coldfront._one_line_literal(concat_ws(' ', comment, '(hot rows only)')))
                       FROM obj_description(i.indexrelid, 'pg_class') AS comment
                      WHERE (r.state = 'unsupported' OR r.omits_searches)
-                       AND coalesce(comment, '') NOT ILIKE '%hot rows only%') AS f (problem, remedy)
+                       AND coalesce(comment, '') NOT ILIKE '%hot rows only%'
+                       AND NOT coldfront._is_brin_on(i.indexrelid,
+                                                     coldfront._tier_column(i.schema_name, i.table_name)))
+               AS f (problem, remedy)
     UNION ALL
     SELECT DISTINCT 'warning',
            format('lookups in %I.%I are slow, because some of its data files have large pages; a rewrite makes them '

@@ -138,12 +138,14 @@ $$;
 
 -- Lists the indexes that will cover only hot rows, most used first. An index of a single partition disappears when that
 -- partition is archived.
-CREATE OR REPLACE FUNCTION coldfront._lost_indexes(p_table regclass, p_method text) RETURNS SETOF coldfront._loss
+CREATE OR REPLACE FUNCTION coldfront._lost_indexes(p_table regclass, p_method text, p_column name)
+    RETURNS SETOF coldfront._loss
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH own AS MATERIALIZED (
         SELECT indexrelid, indrelid FROM pg_index
          WHERE indrelid IN (SELECT p_table UNION SELECT relid FROM pg_partition_tree(p_table))
            AND (indrelid = p_table OR NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = indexrelid))
+           AND NOT coldfront._is_brin_on(indexrelid, p_column)
            -- check() accepts an index with this comment too.
            AND coalesce(obj_description(indexrelid, 'pg_class'), '') NOT ILIKE '%hot rows only%')
     SELECT 'index', indexrelid::regclass::text, scans,
@@ -309,7 +311,7 @@ BEGIN
     IF p_is_new AND obstacles = '{}' THEN
         losses := ARRAY(SELECT l FROM coldfront._lost_partitions(config, v_column) AS l WHERE method = 'partitions')
                   || ARRAY(SELECT v_values WHERE v_staying > 0)
-                  || ARRAY(SELECT l FROM coldfront._lost_indexes(v_table, method) AS l);
+                  || ARRAY(SELECT l FROM coldfront._lost_indexes(v_table, method, v_column) AS l);
     END IF;
     IF p_is_new AND v_has_times AND NOT EXISTS (SELECT FROM unnest(obstacles) WHERE state = '22023')
        AND coldfront._can_be_sampled(v_table) THEN

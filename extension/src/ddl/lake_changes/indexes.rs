@@ -11,7 +11,7 @@ use pgrx::{
 };
 
 use crate::{
-    catalog::{programs, real_tables::is_real_table, table::Table},
+    catalog::{programs, real_tables::is_real_table, table::Table, tier_tree::Cutoff},
     ddl::{create_table::new_tables::is_new, guard},
     gucs,
     pg::{catalog, config, partition, portal, xact},
@@ -108,13 +108,26 @@ fn name_of(index: Oid) -> String {
     catalog::schema_and_name(parent.unwrap_or(index)).1
 }
 
+/// The engine skips cold rows by their times without such an index. `coldfront._is_brin_on()` has the same rule.
+fn is_brin_on_time_column(index: Oid) -> bool {
+    let Some(table) = upkeep::table_of(index) else { return false };
+    let by_rows = Table::of(table).and_then(|it| it.row_cutoff()).map(|(column, _)| column);
+    let Some(column) = by_rows.or_else(|| Cutoff::key_name(table)) else { return false };
+    catalog::with_relation(index, pg_sys::AccessShareLock, |opened| {
+        opened.class().relam == pg_sys::BRIN_AM_OID
+            && matches!(opened.key_attributes(), &[key] if key > 0 && catalog::column_name(table, key) == column)
+    })
+}
+
 fn build(index: Oid, rows_left: &mut u64) -> Result<(), String> {
     let Some(table) = attempt(None, || IndexedTable::of_index(index))? else { return Ok(()) };
     let (name, relation) = (name_of(index), table.name());
     let Some(described) = table.first_variant(index) else {
-        pgrx::notice!(
-            "coldfront: index \"{name}\" cannot cover the cold rows of {relation}, so queries will scan them"
-        );
+        if !is_brin_on_time_column(index) {
+            pgrx::notice!(
+                "coldfront: index \"{name}\" cannot cover the cold rows of {relation}, so queries will scan them"
+            );
+        }
         return Ok(());
     };
     // A worker that repeats the DDL of a mesh must not hold up replication.
