@@ -249,6 +249,13 @@ def test_a_hot_period_of_zero_saves_everything(owner):
     assert advice(owner, "time_column = 'xmin' AND saved_bytes = total_bytes", "'0', '0'") == {"orders": True}
 
 
+def test_a_hot_period_of_zero_needs_no_time_column(owner, schema):
+    command = advice(owner, "command", "'0', '0'")["orders"]
+    assert command == f"CALL coldfront.tier_table('{schema}.orders', hot_period => '00:00:00');"
+    owner.execute(command)
+    assert owner.execute("SELECT time_column FROM coldfront.partition_config WHERE schema_name = %s", [schema]).fetchall() == [("xmin",)]
+
+
 @pytest.mark.parametrize("arguments", ["'90'", "'-1 day'", "NULL", "min_size => NULL", "min_size => 'large'"])
 def test_invalid_arguments_are_rejected(db, arguments):
     fails(db, f"SELECT coldfront.advise({arguments})", "22023")

@@ -21,7 +21,11 @@ BEGIN
           FROM coldfront._time_candidates(p_table) WITH ORDINALITY
          ORDER BY name = v_key DESC, ordinality LIMIT 1;
     END IF;
-    SELECT coalesce(v_config.time_column, 'xmin'), p_hot_period INTO v_config.time_column, v_config.hot_period;
+    -- With a hot period of zero, the column is the one that tier_table() takes by itself.
+    IF p_hot_period > '0' THEN
+        v_config.time_column := coalesce(v_config.time_column, 'xmin');
+    END IF;
+    v_config.hot_period := p_hot_period;
     RETURN coldfront._complete_lifecycle(v_config);
 END
 $$;
@@ -106,8 +110,10 @@ BEGIN
     -- A table that would free nothing is listed only if its values are the cause.
     losses := coldfront._list_losses(v_found.losses)
         WHERE saved_bytes IS DISTINCT FROM 0 OR 'values' IN (SELECT kind FROM unnest(v_found.losses));
-    command := format('CALL coldfront.tier_table(%L, time_column => %L%s, hot_period => %L%s%s);', p_table,
-                      time_column, ', time_unit => ' || quote_literal(v_config.id_scheme), p_hot_period,
+    command := format('CALL coldfront.tier_table(%L%s%s, hot_period => %L%s%s);', p_table,
+                      CASE WHEN time_column <> 'xmin' OR p_hot_period > '0'
+                           THEN format(', time_column => %L', time_column) END,
+                      ', time_unit => ' || quote_literal(v_config.id_scheme), p_hot_period,
                       ', hot_fraction => ' || v_fraction,
                       (SELECT ', sort_by => ' || quote_literal(coldfront._propose_sort_order(p_table, time_column))
                         WHERE v_config.sort_by IS NULL));
