@@ -106,9 +106,57 @@ def test_who_may_watch(bare, db):
         assert watcher.execute("SELECT * FROM coldfront.check('1 minute')").fetchall() == []
         assert stranger.execute("TABLE coldfront.status").fetchall() == []
         # Verifying indexes discards files, and reports the values of duplicate keys.
-        for role, call in (stranger, "check()"), (watcher, "check('1 minute', true)"):
+        for role in db, watcher:
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
-                role.execute(f"SELECT coldfront.{call}")
+                role.execute("SELECT coldfront.check('1 minute', true)")
+
+
+@pytest.fixture
+def troubled(bare, db):
+    """Gives the server a problem, and the tables of two owners the same three. Yields a superuser's session."""
+    with bare.connect() as admin:
+        admin.execute("CREATE ROLE neighbor LOGIN; CREATE SCHEMA neighbor AUTHORIZATION neighbor; CREATE ROLE lacking")
+        admin.execute("GRANT SELECT ON coldfront.storage_secret TO lacking")
+        admin.execute("CREATE FUNCTION public.closed(int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN 1; END'")
+        for role in "app", "neighbor":
+            with bare.connect(user=role) as owner:
+                owner.execute("CREATE TABLE t (id int CHECK (public.closed(id) > 0)) USING iceberg; INSERT INTO t VALUES (1)")
+                owner.execute("SELECT coldfront.drain('t')")
+                owner.execute("CREATE INDEX ON t USING brin (id)")
+            columns = "schema_name, table_name, task, started_at, finished_at, outcome, failed"
+            admin.execute(f"INSERT INTO coldfront.maintenance_run ({columns}) VALUES ('{role}', 't', 'compact', now(), now(), 'no luck', true)")
+        admin.execute("REVOKE EXECUTE ON FUNCTION public.closed FROM PUBLIC")
+        yield admin
+        admin.execute("DROP TABLE app.t, neighbor.t")
+        admin.execute("DROP FUNCTION public.closed; DROP OWNED BY lacking; DROP SCHEMA neighbor; DROP ROLE neighbor, lacking")
+
+
+def findings(db) -> list[tuple]:
+    return db.execute("SELECT part, problem, remedy FROM coldfront.check('1 minute')").fetchall()
+
+
+def test_an_owner_checks_only_its_own_tables(bare, db, troubled):
+    everything = findings(troubled)
+    assert "roles" in [part for part, _, _ in everything]
+    own = [finding for finding in everything if finding[0] != "roles" and "app.t" in finding[1]]
+    assert [part for part, _, _ in own] == ["tables", "indexes", "privileges"]
+    with troubled.transaction(), bare.connect(user="stranger") as stranger:
+        troubled.execute("LOCK TABLE neighbor.t")
+        assert findings(stranger) == []
+        with db.transaction():
+            assert findings(db) == own
+            assert db.execute("SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation::regclass::text LIKE 'neighbor.%'").fetchall() == []
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        db.execute("CREATE MATERIALIZED VIEW stored AS SELECT * FROM coldfront.check()")
+
+
+def test_a_role_with_its_own_grant_checks_everything(bare, troubled):
+    troubled.execute("GRANT EXECUTE ON FUNCTION coldfront.check(interval) TO stranger")
+    try:
+        with bare.connect(user="stranger") as stranger, bare.connect(user="watcher") as watcher:
+            assert findings(stranger) == findings(watcher) != []
+    finally:
+        troubled.execute("REVOKE EXECUTE ON FUNCTION coldfront.check(interval) FROM stranger")
 
 
 def test_neither_a_lock_nor_a_hanging_engine_blocks_the_view(bare, db):
@@ -136,6 +184,8 @@ def test_a_table_that_has_lost_its_metadata_is_not_ok(bare, db):
         path.rename(away)
     try:
         assert status(db).state in ("damaged", "unreachable")
+        [(_, problem, remedy)] = findings(db)
+        assert "app.t" in problem and "/" not in problem + remedy
     finally:
         for path, away in files.items():
             away.rename(path)

@@ -38,7 +38,8 @@ GRANT EXECUTE ON ALL ROUTINES IN SCHEMA coldfront TO coldfront_admin;
 GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations(), coldfront._read_tiering_progress(),
     coldfront._time_remaining, coldfront._pushdown_statistics(), coldfront._index_reports,
     coldfront._program_sessions, coldfront._program_lock_class TO pg_monitor;
-GRANT EXECUTE ON FUNCTION coldfront.check(interval) TO pg_monitor;
+-- The grant to PUBLIC covers only the caller's own tables. See _may_check_all().
+GRANT EXECUTE ON FUNCTION coldfront.check(interval) TO pg_monitor, PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text), coldfront._merge_moments, coldfront._merge_comoments
     TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront._engine_literal, coldfront._engine_list, coldfront._iceberg_async_active TO PUBLIC;

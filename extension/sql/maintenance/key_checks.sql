@@ -262,5 +262,6 @@ CREATE OR REPLACE FUNCTION coldfront._report_duplicates() RETURNS TABLE (severit
                     SELECT format('could not check the keys that another program has added to %s: %s', name,
                                   coldfront._shown_error(v.schema_name, v.table_name, s.error))
                      WHERE s.error IS NOT NULL) AS f (problem)
+     WHERE coldfront._is_shown(v.schema_name, v.table_name)
      ORDER BY name, f.problem;
 $$;

@@ -2,6 +2,9 @@
 -- _check_…(), and a failure in one does not hide the others. This file checks PostgreSQL; the following files check the
 -- lake, the tables and the mesh. A remedy line is SQL if it ends with a semicolon, and otherwise a shell command for
 -- the server's operating system user. <…> marks a placeholder.
+--
+-- An ordinary role gets only the parts in c_for_owners, during which _ordinary_caller() is set. Each query in them must
+-- then return nothing, or apply _is_shown() before it locks a table or asks the lake about it.
 
 -- Returns the version of the loaded library.
 CREATE OR REPLACE FUNCTION coldfront._library_version() RETURNS text
@@ -36,18 +39,31 @@ CREATE OR REPLACE FUNCTION coldfront._run_check(p_part text, p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_report';
 
+CREATE OR REPLACE FUNCTION coldfront._is_preloaded() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT current_setting('shared_preload_libraries') ~ '(^|[ ,/"])coldfront("|,|$| )';
+$$;
+
+-- The remedy for a problem whose details an ordinary role may not see.
+CREATE OR REPLACE FUNCTION coldfront._ask_administrator() RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'Ask an administrator to run coldfront.check().';
+$$;
+
 -- p_wait is the timeout for each request to the lake, and p_search_time limits the search for missing files.
 CREATE OR REPLACE FUNCTION coldfront._run_checks(p_wait interval, p_search_time interval)
     RETURNS TABLE (severity text, part text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
 DECLARE
-    v_part text;
-    v_hint text;
+    c_for_owners constant text[] := '{published, tables, tiering, indexes, scale, privileges, overdue, erasures}';
+    v_is_owner   boolean;
+    v_part       text;
+    v_hint       text;
     -- NULL if the lake is unavailable, in which case its tables are not checked.
-    v_wait interval;
+    v_wait       interval;
 BEGIN
     -- All other checks need the library.
-    IF current_setting('shared_preload_libraries') !~ '(^|[ ,/"])coldfront("|,|$| )' THEN
+    IF NOT coldfront._is_preloaded() THEN
         RETURN QUERY
             SELECT 'error', 'server', 'the server does not load coldfront, so no cold row can be read',
                    format(E'ALTER SYSTEM SET shared_preload_libraries = %s;\n%s',
@@ -57,11 +73,13 @@ BEGIN
                           coldfront._restart_command());
         RETURN;
     END IF;
+    v_is_owner := coldfront._ordinary_caller() IS NOT NULL;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
     FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'buckets',
                                   'published', 'copies', 'tables', 'tiering', 'files', 'indexes', 'restore', 'limits',
                                   'scale', 'roles', 'privileges', 'publications', 'replication', 'mesh', 'durability',
                                   'topology', 'engine', 'space', 'clock', 'overdue', 'erasures'] LOOP
+        CONTINUE WHEN v_is_owner AND v_part <> ALL (c_for_owners);
         BEGIN
             FOR severity, part, problem, remedy IN
                 SELECT f.severity, v_part, f.problem, f.remedy
@@ -81,10 +99,35 @@ BEGIN
             GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
             RETURN QUERY SELECT 'error', v_part,
                                 'could not run this check: ' || coldfront._shown_error(NULL, NULL, SQLERRM),
-                                coalesce(coldfront._safe_remedy(v_hint), '');
+                                CASE WHEN v_is_owner THEN coldfront._ask_administrator()
+                                     ELSE coalesce(coldfront._safe_remedy(v_hint), '') END;
         END;
     END LOOP;
 END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._do_check_for_owner(p_wait interval)
+    RETURNS TABLE (severity text, part text, problem text, remedy text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- The caller is unknown there, and an empty result would look like a healthy installation.
+    IF coldfront._is_restricted() THEN
+        RAISE EXCEPTION 'coldfront: cannot run check() within a security-restricted operation'
+            USING ERRCODE = '42501', HINT = 'Store its result with INSERT instead of a materialized view.';
+    END IF;
+    RETURN QUERY SELECT * FROM coldfront._run_checks(p_wait, p_wait);
+END
+$$;
+CREATE OR REPLACE FUNCTION coldfront._check_for_owner(p_wait interval)
+    RETURNS TABLE (severity text, part text, problem text, remedy text)
+    LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_client_report';
+
+-- Whether a role may call check() by another grant than that to PUBLIC, as administrators and pg_monitor do.
+CREATE OR REPLACE FUNCTION coldfront._may_check_all(p_role oid) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_proc AS p, aclexplode(p.proacl) AS a
+                    WHERE p.proname = 'check' AND p.pronamespace = 'coldfront'::regnamespace
+                      AND a.grantee <> 0 AND pg_has_role(p_role, a.grantee, 'USAGE'));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.check(p_wait interval DEFAULT '10 seconds')
@@ -92,13 +135,29 @@ CREATE OR REPLACE FUNCTION coldfront.check(p_wait interval DEFAULT '10 seconds')
     -- SECURITY DEFINER is needed to read settings and other sessions. No user-defined code runs here.
     -- pg_monitor may call this too, so no part may show it a credential or the values of a row.
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_client oid;
 BEGIN
-    RETURN QUERY SELECT * FROM coldfront._run_checks(p_wait, p_wait);
+    -- Only the library knows the caller. A CASE expression would load it in either case.
+    IF coldfront._is_preloaded() THEN
+        v_client := coldfront._client();
+    ELSE
+        v_client := (SELECT oid FROM pg_roles WHERE rolname = session_user);
+    END IF;
+    IF coldfront._may_check_all(v_client) THEN
+        RETURN QUERY SELECT * FROM coldfront._run_checks(p_wait, p_wait);
+    ELSIF coldfront._is_preloaded() THEN
+        RETURN QUERY SELECT * FROM coldfront._check_for_owner(p_wait);
+    ELSE
+        RETURN QUERY SELECT 'error', 'server', 'the server does not load coldfront, so no cold row can be read',
+                            coldfront._ask_administrator();
+    END IF;
 END
 $$;
 COMMENT ON FUNCTION coldfront.check(interval) IS
     'Returns the problems of the installation and their remedies, or no rows if there are none. Members of '
-    '"pg_monitor" can call it too, but are shown neither the errors of tables nor the values of rows';
+    '"pg_monitor" can call it too, but are shown neither the errors of tables nor the values of rows. Other roles '
+    'get only the problems of the tables that they own';
 
 CREATE OR REPLACE FUNCTION coldfront._restart_command() RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

@@ -7,6 +7,14 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_name(p coldfront.erasure) RETURNS 
                     format('%I.%I', p.schema_name, p.table_name));
 $$;
 
+-- The erasures of dropped tables have no owner.
+CREATE OR REPLACE FUNCTION coldfront._is_erasure_shown(p coldfront.erasure) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._ordinary_caller() IS NULL
+           OR EXISTS (SELECT FROM coldfront._erasure_entry(p) AS v
+                       WHERE coldfront._is_shown(v.schema_name, v.table_name));
+$$;
+
 -- Returns the statement that repeats an erasure, or NULL if its table is gone.
 CREATE OR REPLACE FUNCTION coldfront._erasure_call(p coldfront.erasure) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -76,9 +84,9 @@ CREATE OR REPLACE FUNCTION coldfront._check_erased_objects(p coldfront.erasure_r
             SELECT 'another database of this cluster' WHERE p.is_used) AS h (holder);
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._check_erased_places() RETURNS TABLE (problem text, remedy text)
+CREATE OR REPLACE FUNCTION coldfront._check_erased_places() RETURNS TABLE (relation text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT f.* FROM coldfront.erasure AS e JOIN coldfront.erasure_remnant AS r USING (table_uuid),
+    SELECT name, f.* FROM coldfront.erasure AS e JOIN coldfront.erasure_remnant AS r USING (table_uuid),
            coldfront._erasure_name(e) AS name,
            LATERAL (SELECT * FROM coldfront._check_erased_objects(r, name) WHERE r.kind = 'bucket'
                     UNION ALL
@@ -101,7 +109,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_erased_places() RETURNS TABLE (probl
                                      coldfront._erasure_call(e))
                       FROM coldfront.kept_table AS k
                      WHERE (r.kind, r.place) = ('table', k.table_uuid) AND k.purged_at IS NULL) AS f
-     WHERE NOT coldfront._is_unfinished(e)
+     WHERE NOT coldfront._is_unfinished(e) AND coldfront._is_erasure_shown(e)
      ORDER BY name, r.place;
 $$;
 
@@ -126,14 +134,16 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_erasures() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_is_owner boolean := coldfront._ordinary_caller() IS NOT NULL;
 BEGIN
     -- See ERASURES in src/catalog/embedded/replay.rs. A promoted standby can have such files too.
     RETURN QUERY SELECT 'warning',
                         'the engine has not discarded its cache and indexes since this server replayed an erasure. '
                         'If that lasts, see the server log, and make sure that the engine runs and can write to its '
                         'directories', coldfront._restart_command()
-                  WHERE EXISTS (SELECT FROM pg_ls_dir('coldfront/erasures', true, false));
-    RETURN QUERY SELECT 'warning', * FROM coldfront._check_erased_standbys();
+                  WHERE NOT v_is_owner AND EXISTS (SELECT FROM pg_ls_dir('coldfront/erasures', true, false));
+    RETURN QUERY SELECT 'warning', * FROM coldfront._check_erased_standbys() WHERE NOT v_is_owner;
     IF pg_is_in_recovery() THEN
         RETURN;
     END IF;
@@ -142,9 +152,15 @@ BEGIN
                format('the erasure of %s has not finished, so its files or the engine''s cache may still have deleted '
                       'rows', min(coldfront._erasure_name(e))), call
           FROM coldfront.erasure AS e, coldfront._erasure_call(e) AS call
-         WHERE coldfront._is_unfinished(e)
+         WHERE coldfront._is_unfinished(e) AND coldfront._is_erasure_shown(e)
            AND NOT EXISTS (SELECT FROM pg_stat_activity AS a WHERE (a.pid, a.backend_start) = (e.pid, e.backend_start))
          GROUP BY call;
-    RETURN QUERY SELECT 'warning', * FROM coldfront._check_erased_places();
+    IF v_is_owner THEN
+        RETURN QUERY SELECT 'warning', format('a bucket or other files may still have erased rows of %s', p.relation),
+                            coldfront._ask_administrator()
+                       FROM coldfront._check_erased_places() AS p GROUP BY p.relation ORDER BY p.relation;
+    ELSE
+        RETURN QUERY SELECT 'warning', p.problem, p.remedy FROM coldfront._check_erased_places() AS p;
+    END IF;
 END
 $$;

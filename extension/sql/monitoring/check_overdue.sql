@@ -20,7 +20,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_overdue() RETURNS TABLE (severity te
                   'coldfront ' || r.job)
       FROM jsonb_to_recordset(coldfront._round_delays()) AS r (job text, delay_ms bigint), nap
      WHERE r.delay_ms > greatest(30 * nap.ms, 120000) AND NOT pg_is_in_recovery()
-       AND current_setting('coldfront.auto_maintenance')::boolean
+       AND current_setting('coldfront.auto_maintenance')::boolean AND coldfront._ordinary_caller() IS NULL
     UNION ALL
     -- Failed work is repeated after ten rounds, so code that has not overrun for twice as long has been repaired.
     SELECT DISTINCT 'warning',
@@ -45,5 +45,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_overdue() RETURNS TABLE (severity te
       LEFT JOIN pg_class AS t ON t.oid = o.table_id
       LEFT JOIN pg_proc AS p ON p.oid = o.function_id
      WHERE o.age_ms < greatest(20 * nap.ms, 60000)
-       AND (t.oid IS NOT NULL OR o.table_id = 0) AND (p.oid IS NOT NULL OR o.function_id = 0);
+       AND (t.oid IS NOT NULL OR o.table_id = 0) AND (p.oid IS NOT NULL OR o.function_id = 0)
+       AND pg_has_role(coldfront._ordinary_caller(), coalesce(t.relowner, u.oid), 'USAGE') IS NOT FALSE;
 $$;

@@ -53,8 +53,10 @@ CREATE OR REPLACE FUNCTION coldfront._missing_grants() RETURNS TABLE (problem te
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH managed (relation) AS (
         SELECT coldfront._view_of(v) FROM coldfront.tiered_views AS v
+         WHERE coldfront._is_shown(v.schema_name, v.table_name)
         UNION
-        SELECT to_regclass(format('%I.%I', schema_name, table_name)) FROM coldfront.partition_config),
+        SELECT to_regclass(format('%I.%I', schema_name, table_name)) FROM coldfront.partition_config
+         WHERE coldfront._is_shown(schema_name, table_name)),
     parts (relation, part) AS (
         SELECT relation, relation FROM managed
         UNION
@@ -68,7 +70,9 @@ CREATE OR REPLACE FUNCTION coldfront._missing_grants() RETURNS TABLE (problem te
           FROM coldfront.rollup_view AS v
           JOIN pg_class AS c ON c.oid = v.rollup
           JOIN pg_class AS s ON s.oid = v.source
-          JOIN pg_rewrite AS r ON r.ev_class = v.rollup)
+          JOIN pg_rewrite AS r ON r.ev_class = v.rollup
+          JOIN pg_namespace AS n ON n.oid = c.relnamespace
+         WHERE coldfront._is_shown(n.nspname, c.relname))
     SELECT format('the maintenance of %s runs as role %s, which may not execute %s. Drop or change what calls it%s',
                   string_agg(DISTINCT relation::text, ', '), role::regrole, f.oid::regprocedure,
                   CASE WHEN f.pronamespace::regnamespace::text NOT IN ('coldfront', 'duckdb', 'pg_catalog')

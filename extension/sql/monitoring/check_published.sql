@@ -1,4 +1,5 @@
--- The part of coldfront.check() about published tables. It sends no request to their locations.
+-- The part of coldfront.check() about published tables. It sends no request to their locations. An ordinary role gets
+-- only the findings on its tables, which _publication_report() selects.
 
 CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -20,12 +21,13 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
     SELECT 'warning', format('this database does not refresh the tables at %s, because %s', url, reason),
            coldfront._take_over_advice(url) || format(' In a copy, run CALL coldfront.unpublish(%L).', url)
       FROM coldfront.publish_location AS l, coldfront._why_not_publisher(l) AS reason
-     WHERE reason IS NOT NULL AND NOT pg_is_in_recovery()
+     WHERE reason IS NOT NULL AND NOT pg_is_in_recovery() AND coldfront._ordinary_caller() IS NULL
     UNION ALL
     SELECT 'warning', format('the objects at %s have not been removed yet, because %s', url, failure ->> 'message'),
            'They go by themselves once this server is known to be their publisher. '
            || format('In a copy, run CALL coldfront.unpublish(%L, keep_objects => true).', url)
       FROM coldfront.publish_location WHERE is_ended AND failure -> 'waits' = 'true' AND NOT pg_is_in_recovery()
+       AND coldfront._ordinary_caller() IS NULL
     UNION ALL
     SELECT 'warning',
            format('objects that no reader needs cannot be removed at %s%s: %s. Allow the storage credentials to delete '
@@ -41,5 +43,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
            coalesce(removal_error, CASE WHEN (is_ended OR is_urgent AND failure ->> 'state' <> '55P03')
                                              AND failure -> 'waits' IS DISTINCT FROM 'true'
                                         THEN failure ->> 'message' END) AS reason
-     WHERE reason IS NOT NULL AND coldfront._is_own_location(l) AND NOT pg_is_in_recovery();
+     WHERE reason IS NOT NULL AND coldfront._is_own_location(l) AND NOT pg_is_in_recovery()
+       AND coldfront._ordinary_caller() IS NULL;
 $$;

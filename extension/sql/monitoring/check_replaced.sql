@@ -82,12 +82,13 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._check_tiering() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT 'warning', problem, remedy FROM coldfront._replaced_tables()
+     WHERE coldfront._is_shown(schema_name, table_name)
     UNION ALL
     SELECT 'error', format('%s. %s', s.problem, s.hint),
            format('DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (%L, %L);',
                   schema_name, table_name)
       FROM coldfront.partition_config, coldfront._describe_stray_lifecycle(schema_name, table_name) AS s
-     WHERE coldfront._is_stray_lifecycle(schema_name, table_name);
+     WHERE coldfront._is_stray_lifecycle(schema_name, table_name) AND coldfront._ordinary_caller() IS NULL;
 $$;
 
 -- Warns once, in the statement that gives a table such a name. SECURITY DEFINER lets it use the notes. It reports only

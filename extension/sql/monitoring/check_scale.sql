@@ -9,7 +9,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_scale() RETURNS TABLE (severity text
                   'coldfront.recovery_window', w.path, space[3], space[4]),
            E'ALTER SYSTEM SET coldfront.drain_ms = ''<a longer time>'';\nSELECT pg_reload_conf();'
       FROM coldfront._warehouse_space() AS w
-     WHERE space[3] < space[4] / 5
+     WHERE space[3] < space[4] / 5 AND coldfront._ordinary_caller() IS NULL
     UNION ALL
     -- A report locks each partition with its indexes, and up to four more relations if it has a cold tier.
     SELECT 'warning',
@@ -25,7 +25,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_scale() RETURNS TABLE (severity text
               FROM pg_settings
              WHERE name IN ('max_connections', 'max_prepared_transactions', 'max_worker_processes', 'max_wal_senders'))
                AS room (locks)
-     WHERE c.time_column IS NOT NULL AND used.locks > room.locks / 2
+     WHERE c.time_column IS NOT NULL AND used.locks > room.locks / 2 AND coldfront._ordinary_caller() IS NULL
     UNION ALL
     -- The log of changes grows until the pass goes on.
     SELECT 'warning',
@@ -38,7 +38,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_scale() RETURNS TABLE (severity text
       FROM coldfront.row_pass AS p JOIN coldfront.tiered_views AS v USING (iceberg_table),
            coldfront._view_of(v) AS t, coldfront._row_lifecycle(t) AS l
      WHERE coldfront._is_first_pass_phase(p.phase) AND p.advanced_at < now() - interval '1 day'
-       AND NOT pg_is_in_recovery()
+       AND NOT pg_is_in_recovery() AND coldfront._is_shown(v.schema_name, v.table_name)
     UNION ALL
     -- The pass has begun again by itself, but something has changed its tables or its files.
     SELECT 'warning',
@@ -48,5 +48,6 @@ CREATE OR REPLACE FUNCTION coldfront._check_scale() RETURNS TABLE (severity text
            format(E'-- Find out what has changed the copies, and report a fault if nothing has.\n'
                    'DELETE FROM coldfront.rejected_copy WHERE iceberg_table = %L;', iceberg_table)
       FROM coldfront.rejected_copy AS r JOIN coldfront.tiered_views AS v USING (iceberg_table)
-     WHERE r.failed_at > now() - interval '7 days' AND NOT pg_is_in_recovery();
+     WHERE r.failed_at > now() - interval '7 days' AND NOT pg_is_in_recovery()
+       AND coldfront._is_shown(v.schema_name, v.table_name);
 $$;

@@ -19,7 +19,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_steps() RETURNS TABLE (severity text
            format('UPDATE coldfront.archive_watermark SET cutoff = %L WHERE schema_name = %L AND table_name = %L;',
                   bound, w.schema_name, w.table_name)
       FROM coldfront.archive_watermark AS w, coldfront._cutoff_of(w.schema_name, w.table_name) AS bound
-     WHERE CASE WHEN w.cutoff <> bound
+     WHERE coldfront._is_shown(w.schema_name, w.table_name)
+       AND CASE WHEN w.cutoff <> bound
                 THEN NOT coldfront._is_same_key(
                     w.cutoff, bound, (coldfront._range_key(coldfront._hot_table(w.schema_name, w.table_name))).key_type)
            END
@@ -31,6 +32,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_steps() RETURNS TABLE (severity text
            format('CALL coldfront.untier_table(%L);', format('%I.%I', f.schema_name, f.table_name))
       FROM coldfront.archive_failure AS f JOIN coldfront.partition_config AS c USING (schema_name, table_name)
      WHERE NOT c.enabled AND starts_with(f.error, 'untiering failed')
+       AND coldfront._is_shown(f.schema_name, f.table_name)
     UNION ALL
     SELECT 'warning',
            format('a pass over %I.%I gave up a step at %s, so the table may keep unused space: %s',
@@ -40,11 +42,13 @@ CREATE OR REPLACE FUNCTION coldfront._check_steps() RETURNS TABLE (severity text
                    'DELETE FROM coldfront.skipped_step WHERE iceberg_table = %L;', iceberg_table)
       FROM coldfront.skipped_step AS s JOIN coldfront.tiered_views AS v USING (iceberg_table)
      WHERE s.failed_at > now() - interval '7 days' AND s.heap_bytes IS NULL AND NOT pg_is_in_recovery()
+       AND coldfront._is_shown(v.schema_name, v.table_name)
     UNION ALL
     SELECT 'warning', f.problem, f.remedy
       FROM coldfront.partition_config AS c, coldfront._lifecycle_table(c.schema_name, c.table_name) AS t,
            coldfront._unlocked_leftovers(t) AS f
-     WHERE c.time_column IS NOT NULL AND c.enabled AND NOT pg_is_in_recovery();
+     WHERE c.time_column IS NOT NULL AND c.enabled AND NOT pg_is_in_recovery()
+       AND coldfront._is_shown(c.schema_name, c.table_name);
 $$;
 
 -- Reports the failed checks that only the engine has recorded. See coldfront._refuse_destruction().

@@ -192,6 +192,21 @@ CREATE OR REPLACE FUNCTION coldfront._check_views() RETURNS TABLE (severity text
      ORDER BY e.schema_name, e.table_name;
 $$;
 
+-- Stands in for the checks of the lake if the caller is an ordinary role, because their findings name files and
+-- servers. A failure that the background work has recorded has a finding of its own.
+CREATE OR REPLACE FUNCTION coldfront._check_states(p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'error',
+           format(CASE s.state WHEN 'damaged' THEN '%s has missing or damaged files'
+                               ELSE 'the cold rows of %s cannot be read' END, relation),
+           coldfront._ask_administrator()
+      FROM coldfront.table_status(p_wait) AS s JOIN coldfront._status_tables() AS t USING (relation)
+     WHERE CASE s.state WHEN 'failing' THEN coldfront._recorded_state(t.schema_name, t.table_name, t.entries) <> s.state
+                        ELSE s.state IN ('damaged', 'unreachable') END
+     ORDER BY t.schema_name, t.table_name;
+$$;
+
 -- p_wait is NULL if the lake is unavailable.
 CREATE OR REPLACE FUNCTION coldfront._check_tables(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
@@ -200,12 +215,15 @@ DECLARE
     v_config coldfront.partition_config;
     v_next   timestamptz;
 BEGIN
-    RETURN QUERY SELECT * FROM coldfront._check_views();
+    RETURN QUERY SELECT * FROM coldfront._check_views() WHERE coldfront._ordinary_caller() IS NULL;
     RETURN QUERY
         SELECT 'error', format('table %I.%I of an earlier release has not been converted yet', schema_name, table_name),
                'CALL coldfront.convert_older_tables();'
-          FROM coldfront.tiered_views AS v WHERE coldfront._awaits_conversion(v);
-    IF p_wait IS NOT NULL THEN
+          FROM coldfront.tiered_views AS v
+         WHERE coldfront._awaits_conversion(v) AND coldfront._is_shown(v.schema_name, v.table_name);
+    IF coldfront._ordinary_caller() IS NOT NULL THEN
+        RETURN QUERY SELECT * FROM coldfront._check_states(p_wait);
+    ELSIF p_wait IS NOT NULL THEN
         RETURN QUERY SELECT * FROM coldfront._check_lake_tables(p_wait);
     END IF;
     IF pg_is_in_recovery() THEN
@@ -226,7 +244,7 @@ BEGIN
                format('coldfront-compactor run --table %s --task %s',
                       coldfront._shell_quote(format('%I.%I', r.schema_name, r.table_name)), r.task)
           FROM coldfront.maintenance_run AS r
-         WHERE r.failed
+         WHERE r.failed AND coldfront._is_shown(r.schema_name, r.table_name)
         UNION ALL
         SELECT 'warning',
                format('only one transaction at a time can change or lock cold rows of %I.%I, because it uses the write '
@@ -235,11 +253,12 @@ BEGIN
                format('SELECT coldfront.set_write_path(%L, %L, ''wal'');', v.schema_name, v.table_name)
           FROM coldfront.tiered_views AS v, coldfront._table(v) AS t
          WHERE (t.kind, t.write_path, coldfront._partitioned_path()) = ('by_partitions', 'lake', 'wal')
+           AND coldfront._is_shown(v.schema_name, v.table_name)
         UNION ALL
         SELECT 'error', format('rows of %I.%I are not reaching the lake: %s', d.schema_name, d.table_name, d.trouble),
                format('SELECT coldfront.drain(%L);', format('%I.%I', d.schema_name, d.table_name))
           FROM (SELECT v AS entry, v.*, coldfront._shown_drain_trouble(v) AS trouble
-                  FROM coldfront.tiered_views AS v) AS d
+                  FROM coldfront.tiered_views AS v WHERE coldfront._is_shown(v.schema_name, v.table_name) OFFSET 0) AS d
          -- A lost table has been reported above, and no drain can succeed.
          WHERE CASE WHEN d.trouble IS NOT NULL THEN coldfront._is_found_lost(d.entry, p_wait) IS NOT TRUE END
         UNION ALL
@@ -251,6 +270,7 @@ BEGIN
                coldfront._unlocked_delta_status(CASE WHEN h.pids IS NOT NULL THEN coldfront._delta(v.foreign_table) END)
                AS d
          WHERE d.since < clock_timestamp() - 30 * nullif(current_setting('coldfront.drain_ms')::interval, '0')
+           AND coldfront._is_shown(v.schema_name, v.table_name)
         UNION ALL
         SELECT 'warning',
                format('the compactor has not processed %s for a week, so files and snapshots are accumulating',
@@ -260,11 +280,11 @@ BEGIN
           FROM coldfront.tiered_views AS v
           JOIN coldfront.maintenance_status() AS m USING (schema_name, table_name)
          WHERE m.enabled AND greatest(v.created_at, m.last_run) < now() - interval '7 days'
-           AND NOT coldfront._lake_is_embedded()
+           AND NOT coldfront._lake_is_embedded() AND coldfront._ordinary_caller() IS NULL
         HAVING count(*) > 0;
 
     FOR v_config IN SELECT * FROM coldfront.partition_config
-                     WHERE enabled AND time_column IS NULL
+                     WHERE enabled AND time_column IS NULL AND coldfront._is_shown(schema_name, table_name)
                      ORDER BY schema_name, table_name LOOP
         v_next := now() + least(v_config.premake, 1) * ('1 ' || coldfront._period_unit(v_config.period))::interval;
         BEGIN

@@ -1,6 +1,6 @@
 //! The entry points through which an ordinary role manages and watches its own tables.
 //!
-//! A routine `name` or `_name` that is declared with one of the two symbols here passes its arguments to `_do_name`,
+//! A routine `name` or `_name` that is declared with one of the symbols here passes its arguments to `_do_name`,
 //! which has the same signature. Unlike SECURITY DEFINER, this knows the caller.
 
 use std::{cell::Cell, ffi::CString};
@@ -68,6 +68,21 @@ pub unsafe extern "C-unwind" fn coldfront_owner_report(call: Call<'_>) -> Datum 
     stable_names::keep_schemas();
     // SAFETY: PostgreSQL has made the call.
     user_code::refusing(|| unsafe { forward(call) })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_client_report() -> &'static pg_sys::Pg_finfo_record {
+    &super::VERSION_1
+}
+
+/// Like [`coldfront_owner_report`], for a routine that a SECURITY DEFINER function calls for an ordinary client.
+#[unsafe(no_mangle)]
+#[pg_guard]
+pub unsafe extern "C-unwind" fn coldfront_client_report(call: Call<'_>) -> Datum {
+    stable_names::keep_schemas();
+    // SAFETY: PostgreSQL has made the call.
+    let run = || user_code::refusing(|| unsafe { forward(call) });
+    config::with_local(&ORDINARY_CALLER, Some(switch::client()), run)
 }
 
 /// Calls the implementation, which for an ordinary role runs as a superuser.
