@@ -181,11 +181,57 @@ def test_the_endpoint_serves_an_offloaded_table_once_it_is_published(keyed_site,
             other.pyiceberg(**s3_properties(bucket_store)).load_table("public.facts")
 
 
-def test_a_renamed_table_of_the_default_policy_keeps_its_omissions(db, bucket_store):
+def publish_without_v(db, store, table=None):
+    """The key can delete, so nothing remains of a publication that ends. Returns the bucket and the location."""
+    store.give_key(db, [*WRITE, "s3:DeleteObject"])
     create_files(db, "facts", files=1, rows=200)
-    offload(db, bucket_store.new_bucket(), more=HOURLY)
-    (location,) = db.execute("SELECT location FROM coldfront.published_tables").fetchone()
-    publish(db, location, more="""types => '{"facts.v": "omit"}'""")
+    offload(db, bucket := store.new_bucket(), table, HOURLY)
+    publish(db, location := f"{bucket}/tables/{db.info.dbname}", more="""types => '{"facts.v": "omit"}'""")
+    return bucket, location
+
+
+def columns(db, store, table):
+    return load(store, location_of(db, table)).schema().column_names
+
+
+def test_a_renamed_table_of_the_default_policy_keeps_its_omissions(db, bucket_store):
+    _, location = publish_without_v(db, bucket_store)
     db.execute("ALTER TABLE facts RENAME TO renamed")
     publish(db, location)
-    assert load(bucket_store, location_of(db, "renamed")).schema().column_names == ["id", "n"]
+    assert columns(db, bucket_store, "renamed") == ["id", "n"]
+
+
+def test_tables_that_swap_their_names_keep_their_omissions(db, bucket_store):
+    _, location = publish_without_v(db, bucket_store)
+    create_files(db, "other", files=1, rows=7)
+    publish(db, location)
+    db.execute("ALTER TABLE facts RENAME TO former; ALTER TABLE other RENAME TO facts; ALTER TABLE former RENAME TO other")
+    publish(db, location)
+    assert columns(db, bucket_store, "other") == ["id", "n"]
+
+
+def test_an_omission_outlasts_a_drop_until_it_is_undone(db, bucket_store):
+    _, location = publish_without_v(db, bucket_store)
+    db.execute("DROP TABLE facts")
+    publish(db, location)
+    assert db.execute("TABLE coldfront.published_tables").fetchall() == findings(db, "published") == []
+    db.execute("CREATE TABLE facts USING iceberg AS TABLE facts_was")
+    publish(db, location)
+    assert columns(db, bucket_store, "facts") == ["id", "n"]
+    publish(db, location, more="""types => '{"facts.v": "default"}'""")
+    assert columns(db, bucket_store, "facts") == ["id", "n", "v"]
+
+
+@pytest.mark.slow(keep=2)
+@pytest.mark.parametrize("table", [None, "facts"])
+@pytest.mark.parametrize("has_pause", [False, True])
+def test_an_omission_follows_its_table_to_another_bucket(db, bucket_store, table, has_pause):
+    publish_without_v(db, bucket_store, table)
+    other = bucket_store.new_bucket()
+    if has_pause:
+        offload(db, other, table)
+        assert db.execute("TABLE coldfront.publish_location").fetchall() == []
+    db.execute("ALTER TABLE facts RENAME v TO w")
+    offload(db, other, table, HOURLY)
+    assert location_of(db, "facts").startswith(other)
+    assert columns(db, bucket_store, "facts") == ["id", "n"]

@@ -71,6 +71,7 @@ BEGIN
         ON CONFLICT (url, schema_name, table_name) DO UPDATE
        SET (owner, ignores_policies, is_ended) = (excluded.owner, excluded.ignores_policies, false)
     RETURNING id INTO v.id;
+    PERFORM coldfront._inherit_choices(v.id, v.is_ended IS NOT FALSE);
     RETURN v.id;
 END
 $$;
@@ -154,6 +155,7 @@ BEGIN
     v_tables := ARRAY(SELECT coldfront._add_published_table(p_caller, v_url, t, p_ignores_policies)
                         FROM unnest(p_tables) AS t);
     PERFORM coldfront._refuse_former_publisher(v_url, v_tables) WHERE NOT p_takes_over;
+    PERFORM coldfront._follow_choices(v_url);
     v_tables := v_tables || ARRAY(SELECT coldfront._choose_types(p_caller, v_url, coalesce(p_types, '{}')));
     UPDATE coldfront.publish_table SET every = p_every WHERE url = v_url AND p_every IS NOT NULL;
     IF p_is_dry_run THEN

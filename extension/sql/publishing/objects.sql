@@ -190,9 +190,6 @@ BEGIN
         PERFORM coldfront._compare_location(p.url, coldfront._survey_location(p.url), v_failed);
     END IF;
     PERFORM coldfront._remove_expired_objects(p);
-    -- A table that has been renamed during this attempt takes its omissions along before its former name goes.
-    PERFORM coldfront._add_offloaded_tables(p) WHERE p.default_every IS NOT NULL
-        AND EXISTS (SELECT FROM coldfront.publish_table WHERE url = p.url AND is_ended);
     DELETE FROM coldfront.publish_table AS t
      WHERE url = p.url AND is_ended AND NOT EXISTS (SELECT FROM coldfront.publish_object WHERE table_id = t.id);
     IF p.is_ended AND NOT EXISTS (SELECT FROM coldfront.publish_table WHERE url = p.url) THEN

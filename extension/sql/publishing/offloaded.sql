@@ -21,24 +21,25 @@ CREATE OR REPLACE FUNCTION coldfront._default_policy_tables(p coldfront.publish_
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._add_offloaded_tables(p coldfront.publish_location) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.publish_table (url, schema_name, table_name, every, is_offloaded, choices, state,
-                                         last_field_id)
-    SELECT p.url, n.nspname, c.relname, p.default_every, true, coalesce(former.choices, '{}'),
-           former.state || '{"leaves": [], "merges": []}', coalesce(former.last_field_id, 0)
-      FROM coldfront._default_policy_tables(p) AS relation
-      JOIN pg_class AS c ON c.oid = relation JOIN pg_namespace AS n ON n.oid = c.relnamespace
-      -- A table that has been renamed or detached keeps its omissions.
-      LEFT JOIN LATERAL (SELECT t.choices, t.state, t.last_field_id FROM coldfront.publish_table AS t
-                          WHERE t.url = p.url
-                            AND c.oid = ANY (t.relations || (t.state #>> '{definition,relation}')::oid)
-                          ORDER BY t.id DESC LIMIT 1) AS former ON true
-     WHERE NOT EXISTS (SELECT FROM coldfront.publish_table AS t
-                        WHERE (t.url, t.schema_name, t.table_name) = (p.url, n.nspname, c.relname) AND NOT t.is_ended)
-        -- A name stays for as long as its former objects cannot be removed.
-        ON CONFLICT (url, schema_name, table_name) DO UPDATE
-       SET (every, is_offloaded, owner, ignores_policies, is_ended, choices)
-           = (excluded.every, true, NULL, false, false, publish_table.choices || excluded.choices);
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_added bigint[];
+BEGIN
+    WITH added AS (
+        INSERT INTO coldfront.publish_table (url, schema_name, table_name, every, is_offloaded)
+        SELECT p.url, n.nspname, c.relname, p.default_every, true
+          FROM coldfront._default_policy_tables(p) AS relation
+          JOIN pg_class AS c ON c.oid = relation JOIN pg_namespace AS n ON n.oid = c.relnamespace
+         WHERE NOT EXISTS (SELECT FROM coldfront.publish_table AS t
+                            WHERE (t.url, t.schema_name, t.table_name) = (p.url, n.nspname, c.relname)
+                              AND NOT t.is_ended)
+            -- A name stays for as long as its former objects cannot be removed.
+            ON CONFLICT (url, schema_name, table_name) DO UPDATE
+           SET (every, is_offloaded, owner, ignores_policies, is_ended) = (excluded.every, true, NULL, false, false)
+        RETURNING id)
+    SELECT array_agg(id) INTO v_added FROM added;
+    PERFORM coldfront._inherit_choices(id, true) FROM unnest(v_added) AS id;
+END
 $$;
 
 -- Refuses a call before any file has moved. To name a table is to consent to the publication of all its rows.

@@ -143,6 +143,7 @@ BEGIN
         v_survey := coldfront._survey_location(p.url);
     END IF;
     PERFORM coldfront._compare_location(p.url, v_survey, '{}'), coldfront._renew_index(p.url, NULL);
+    PERFORM coldfront._follow_choices(p.url);
     RETURN true;
 END
 $$;

@@ -130,6 +130,19 @@ CREATE TABLE IF NOT EXISTS coldfront.publish_object (
 ) USING heap;
 COMMENT ON TABLE coldfront.publish_object IS 'The objects of the published tables';
 
+-- See publishing/kept_choices.sql. These rows belong to no location, so no location's lock covers them.
+CREATE TABLE IF NOT EXISTS coldfront.kept_choices (
+    id          bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    -- The name and the relations that have yet to inherit the choices.
+    schema_name name NOT NULL,
+    table_name  name,
+    relations   oid[] NOT NULL,
+    -- As in publish_table, but the state has only the definition.
+    choices     jsonb NOT NULL,
+    state       jsonb
+) USING heap;
+COMMENT ON TABLE coldfront.kept_choices IS 'The omitted columns and chosen types of tables that offload() may publish';
+
 CREATE TABLE IF NOT EXISTS coldfront.dumped_location (location jsonb) USING heap;
 COMMENT ON TABLE coldfront.dumped_location IS 'Carries the locations of published tables in dumps; always empty';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.dumped_location',
