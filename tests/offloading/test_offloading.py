@@ -276,14 +276,22 @@ def test_hot_rows_do_not_need_the_bucket(keyed_site, bucket_store):
         assert differences(db, "events") == []
 
 
-def test_a_table_that_is_restored_after_a_drop_says_that_it_has_no_policy(keyed_site, bucket_store):
+def test_a_table_that_is_restored_after_a_drop_keeps_its_policy(keyed_site, bucket_store):
+    def restored_after(statement):
+        db.execute("DROP TABLE facts")
+        db.execute(statement)
+        db.execute("SELECT coldfront.undrop_table('public', 'facts')")
+        assert differences(db, "facts") == []
+        return db.execute("SELECT bucket, older_than::text, (trouble ~ 'no policy') IS TRUE FROM coldfront.offload_status").fetchall()
+
     with keyed_site.connect() as db:
         create_files(db, "facts")
-        offload(db, bucket_store.new_bucket(), "facts")
-        db.execute("DROP TABLE facts")
-        db.execute("SELECT coldfront.undrop_table('public', 'facts')")
-        assert db.execute("SELECT bucket, bucket_bytes > 0, trouble ~ 'no policy' FROM coldfront.offload_status").fetchall() == [(None, True, True)]
-        assert differences(db, "facts") == []
+        offload(db, bucket := bucket_store.new_bucket(), "facts")
+        # An earlier release has saved no policy.
+        assert restored_after("UPDATE coldfront.kept_table SET definition = definition - 'offloading'") == [(None, None, True)]
+        offload(db, bucket, "facts", "older_than => '1 day'")
+        assert restored_after("SELECT") == [(bucket, "1 day", False)]
+        assert restored_after(f"CALL coldfront.offload('{bucket}')") == [(bucket, None, False)]
 
 
 def test_an_erasure_names_the_objects_that_keep_the_rows(keyed_site, bucket_store):

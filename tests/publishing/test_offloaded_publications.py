@@ -235,3 +235,31 @@ def test_an_omission_follows_its_table_to_another_bucket(db, bucket_store, table
     offload(db, other, table, HOURLY)
     assert location_of(db, "facts").startswith(other)
     assert columns(db, bucket_store, "facts") == ["id", "n"]
+
+
+@pytest.mark.slow(keep=2)
+@pytest.mark.parametrize("name", ["facts", "restored"])
+@pytest.mark.parametrize("is_refreshed", [False, True])
+def test_a_restored_table_keeps_its_omissions(db, bucket_store, name, is_refreshed):
+    _, location = publish_without_v(db, bucket_store)
+    db.execute("ALTER TABLE facts RENAME v TO w")
+    db.execute("DROP TABLE facts")
+    if is_refreshed:
+        publish(db, location)
+    db.execute("SELECT coldfront.undrop_table('public', 'facts', %s)", [name])
+    publish(db, location)
+    assert columns(db, bucket_store, name) == ["id", "n"]
+
+
+def test_a_restored_table_with_its_own_policy_is_published_only_if_it_was(db, bucket_store):
+    offload(db, bucket := bucket_store.new_bucket(), more=HOURLY)
+    location = f"{bucket}/tables/{db.info.dbname}"
+    for name, more in ("hidden", ""), ("shown", HOURLY):
+        db.execute(f"CREATE TABLE {name} USING iceberg AS SELECT 1 AS id")
+        offload(db, bucket, name, more)
+        db.execute(f"DROP TABLE {name}")
+    publish(db, location)
+    for name in "hidden", "shown":
+        db.execute("SELECT coldfront.undrop_table('public', %s)", [name])
+    publish(db, location)
+    assert db.execute("SELECT relation, state FROM coldfront.published_tables").fetchall() == [("public.shown", "ok")]

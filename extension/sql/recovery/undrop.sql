@@ -180,6 +180,7 @@ BEGIN
                'statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
                'vectors', coldfront._describe_vectors(v_entry), 'created_at', v_entry.created_at,
+               'offloading', coldfront._describe_offloading(v_real),
                'dependencies', coldfront._list_dependencies(ARRAY[v_real, v_cold]),
                'named_relations', coldfront._list_named_relations(ARRAY[v_real, v_cold]))
      WHERE table_uuid = p_uuid;
@@ -372,6 +373,8 @@ BEGIN
     PERFORM coldfront._convert_older_table(p_ref);
     PERFORM coldfront._switch_write_path(v_foreign, 'wal')
       WHERE p.definition ->> 'write_path' <> coldfront._write_path(v_foreign);
+    PERFORM coldfront._restore_offloading(format('%I.%I', p.schema_name, p_name)::regclass,
+                                          p.definition -> 'offloading');
 EXCEPTION WHEN undefined_object OR undefined_function OR undefined_table OR invalid_schema_name THEN
     RAISE EXCEPTION 'coldfront: cannot restore dropped table %.%: %',
         quote_ident(p.schema_name), quote_ident(p.table_name), SQLERRM
