@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 import test_lake_writes
 from archive import make
+from examples import blocks
 from probe import Running, fails, waits_for
+from stack import REPO
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 server, t = test_lake_writes.server, test_lake_writes.t
@@ -294,6 +296,24 @@ def test_a_tiered_table_only_lists_its_snapshots(db, schema, archiver):
     db.execute(f"DELETE FROM {name} WHERE id = 1 AND ts < date_trunc('month', now())")
     db.execute(f"INSERT INTO {name} SELECT e.* FROM {old} AS r, jsonb_populate_record(NULL::{name}, r) AS e")
     assert db.execute(f"SELECT e::text FROM {name} AS e ORDER BY 1").fetchall() == rows
+
+
+@embedded
+def test_the_runbook_restores_the_deleted_cold_rows_of_a_tiered_table(t):
+    t.db.execute("CREATE TABLE t (id bigint PRIMARY KEY, ts timestamptz NOT NULL, payload jsonb, price money)")
+    t.db.execute("INSERT INTO t SELECT i, '2020-01-01', jsonb_build_object('n', i), 12.34 FROM generate_series(1, 2) AS i")
+    t.db.execute("CALL coldfront.tier_table('t', 'ts', '30 days')")
+    t.db.execute("CALL coldfront.archive_now('t')")
+    snapshot, rows = states(t)[-1], t.rows()
+    t.db.execute("DELETE FROM t WHERE id = 1")
+    t.db.execute("SELECT coldfront.drain('t')")
+    t.db.execute("ALTER TABLE t RENAME payload TO body")
+    t.db.execute("ALTER TABLE t RENAME TO events")
+    ((name,),) = t.rows(f"SELECT iceberg_table FROM coldfront.tiered_views WHERE (schema_name, table_name) = ('{t.schema}', 'events')")
+    [example] = [block.text for block in blocks(REPO / "docs/operations/runbooks.md") if "AT (VERSION" in block.text]
+    example = example.replace("app.events", "events").replace("payload", "body").replace('"ice"."app"."events"', name)
+    t.db.execute(example.replace(":snapshot_id", str(snapshot)))
+    assert t.rows("SELECT * FROM events ORDER BY id") == rows
 
 
 @pytest.mark.slow
