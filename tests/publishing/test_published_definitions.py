@@ -158,6 +158,16 @@ def test_no_migration_publishes_an_omitted_column(place, migration):
         assert objects_with(lake, SECRET) == []
 
 
+def test_a_column_is_omitted_before_it_is_added(place):
+    db, lake = place
+    db.execute("CREATE TABLE t AS SELECT 1 AS id")
+    publish(db, lake, "t", HOURLY)
+    assert 'coldfront: public.t has no column "secret" yet' in publish(db, lake, None, """types => '{"t.secret": "omit", "t.note": null}'""")
+    publish(db, lake, None, """types => '{"t.note": "default"}'""")
+    after(db, lake, f"ALTER TABLE t ADD secret text DEFAULT '{SECRET}', ADD note int DEFAULT 2", "SELECT id, note FROM t")
+    assert objects_with(lake, SECRET) == []
+
+
 def test_an_omission_follows_a_rename_before_the_first_export(place):
     db, lake = place
     db.execute(f"CREATE TABLE t AS SELECT 1 AS id, 'NaN'::numeric AS n, '{SECRET}' AS secret")

@@ -72,6 +72,8 @@ def test_bad_choices_change_nothing(place):
         '{"t.id": 1}': "22023",
         '{"other.id": "text"}': "42P01",
         '{"t.absent": "text"}': "42703",
+        '{"t.absent": "omit"}': "42703",
+        '{"t.absent": "default"}': "42703",
         '{"t.ctid": "text"}': "42703",
         '{"t.id": "absent"}': "42704",
         '{"t.id": ""}': "42601",

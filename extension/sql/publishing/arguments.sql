@@ -207,8 +207,8 @@ BEGIN
     IF jsonb_typeof(p_types) <> 'object' THEN
         RAISE EXCEPTION 'coldfront: types must be a JSON object' USING ERRCODE = '22023', HINT = v_hint;
     END IF;
-    FOR v IN SELECT key, names[:cardinality(names) - 1] AS of_table, names[cardinality(names)] AS name, value,
-                    lower(btrim(value #>> '{}')) AS word
+    FOR v IN SELECT key, names[:cardinality(names) - 1] AS of_table, names[cardinality(names)]::name::text AS name,
+                    value, coalesce(lower(btrim(value #>> '{}')), 'omit') AS word
                FROM jsonb_each(p_types), parse_ident(key) AS names LOOP
         IF cardinality(v.of_table) NOT IN (1, 2) OR jsonb_typeof(v.value) NOT IN ('string', 'null') THEN
             RAISE EXCEPTION 'coldfront: "%" in types must name a table and a column, and have the name of a type', v.key
@@ -217,10 +217,17 @@ BEGIN
         v_table := coldfront._named_table(p_url, v.of_table);
         PERFORM coldfront._check_publishable(p_caller, coldfront._published_relation(v_table),
                                              v_table.ignores_policies);
+        -- Any column serves to bring the names in the state up to date.
         SELECT * INTO v_column FROM pg_attribute
-         WHERE attrelid = coldfront._published_relation(v_table) AND attname = v.name AND attnum > 0
-           AND NOT attisdropped;
-        IF NOT FOUND THEN
+         WHERE attrelid = coldfront._published_relation(v_table) AND attnum > 0 AND NOT attisdropped
+         ORDER BY attname <> v.name, attnum LIMIT 1;
+        IF v_column.attname = v.name OR FOUND AND v.word = 'default' AND v_table.choices ? v.name THEN
+            NULL;
+        -- Before the first refresh, a misspelled name would publish the column that was meant.
+        ELSIF FOUND AND v.word = 'omit' AND v_table.metadata IS NOT NULL THEN
+            RAISE WARNING 'coldfront: % has no column "%" yet', coldfront._published_name(v_table), v.name
+                USING DETAIL = 'A column that gets this name will be omitted.';
+        ELSE
             RAISE EXCEPTION 'coldfront: % has no column "%"', coldfront._published_name(v_table), v.name
                 USING ERRCODE = '42703';
         END IF;
@@ -228,7 +235,7 @@ BEGIN
            SET choices = (coldfront._present_choices(t, v_column.attrelid) - v.name)
                          || CASE v.word WHEN 'default' THEN '{}'
                                  ELSE jsonb_build_object(v.name, CASE WHEN v.word <> 'omit' THEN v.value END) END,
-               state = coldfront._note_column(state, v_column, v.word = 'default')
+               state = coldfront._note_column(state, v_column, v.word = 'default' AND v_column.attname = v.name)
          WHERE id = v_table.id;
         RETURN NEXT v_table.id;
     END LOOP;
