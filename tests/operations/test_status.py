@@ -150,6 +150,16 @@ def test_an_owner_checks_only_its_own_tables(bare, db, troubled):
         db.execute("CREATE MATERIALIZED VIEW stored AS SELECT * FROM coldfront.check()")
 
 
+def test_a_trigger_does_not_get_the_findings_of_an_administrator_who_deletes(db, troubled):
+    troubled.execute("CREATE TABLE app.parent AS SELECT 1 AS id; ALTER TABLE app.parent ADD PRIMARY KEY (id); GRANT REFERENCES ON app.parent TO PUBLIC")
+    db.execute("""CREATE TABLE seen (problem text); CREATE TABLE child (id int REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1);
+                  CREATE FUNCTION look() RETURNS trigger LANGUAGE plpgsql AS
+                      'BEGIN INSERT INTO app.seen SELECT problem FROM coldfront.check() UNION ALL SELECT NULL; RETURN OLD; END';
+                  CREATE TRIGGER look BEFORE DELETE ON child FOR EACH ROW EXECUTE FUNCTION look()""")
+    troubled.execute("DELETE FROM app.parent")
+    assert db.execute("TABLE seen").fetchall() == [(None,)]
+
+
 def test_a_role_with_its_own_grant_checks_everything(bare, troubled):
     troubled.execute("GRANT EXECUTE ON FUNCTION coldfront.check(interval) TO stranger")
     try:

@@ -268,13 +268,11 @@ def run_on_servers(steps: list[Block], terminals: dict[str, Terminal]) -> None:
 
 
 def test_older_releases_are_named_only_where_they_matter():
-    """Apart from the page on upgrading, a release may only date the measurements."""
     current = re.search(r"default_version = '(.+)'", (REPO / "extension/coldfront.control").read_text())[1]
     pattern = "|".join(rf"\b{re.escape(words)}\b" for words in [*RELEASES, f"before {current}"])
     mentions = {str(page.relative_to(REPO)): len(re.findall(pattern, page.read_text())) for page in [README, *(REPO / "docs").rglob("*.md")]}
     assert mentions.pop("docs/operations/upgrading.md") > 0
-    allowed = {"docs/reference/performance.md": 2}
-    assert [page for page, count in mentions.items() if count > allowed.get(page, 0)] == []
+    assert [page for page, count in mentions.items() if count] == []
 
 
 @pytest.mark.parametrize("page", FOR_USERS, ids=lambda page: str(page.relative_to(REPO)))

@@ -197,13 +197,14 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._check_states(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'error',
+    SELECT CASE s.state WHEN 'locked' THEN 'warning' ELSE 'error' END,
            format(CASE s.state WHEN 'damaged' THEN '%s has missing or damaged files'
+                               WHEN 'locked' THEN '%s is locked, so its cold rows were not checked'
                                ELSE 'the cold rows of %s cannot be read' END, relation),
-           coldfront._ask_administrator()
+           CASE s.state WHEN 'locked' THEN 'SELECT * FROM coldfront.check();' ELSE coldfront._ask_administrator() END
       FROM coldfront.table_status(p_wait) AS s JOIN coldfront._status_tables() AS t USING (relation)
      WHERE CASE s.state WHEN 'failing' THEN coldfront._recorded_state(t.schema_name, t.table_name, t.entries) <> s.state
-                        ELSE s.state IN ('damaged', 'unreachable') END
+                        ELSE s.state IN ('damaged', 'unreachable', 'locked') END
      ORDER BY t.schema_name, t.table_name;
 $$;
 

@@ -8,7 +8,8 @@ COMMENT ON PROCEDURE coldfront.offload IS
     'Moves the data files of all tables, or of "relation", to a bucket, now and from now on. If "bucket" is NULL, it '
     'brings them back. Files stay on the disk if they are smaller than "min_size", or have rows that are not '
     '"older_than". With "publish", the tables are also published in the bucket, and refreshed this often. Omitted '
-    'arguments keep their values. At first, "min_size" is 4 MB, and "older_than" is zero, which means any age';
+    'arguments keep their values, except that another bucket ends that publication. '
+    'At first, "min_size" is 4 MB, and "older_than" is zero, which means any age';
 
 -- Replaces a data file with a stub file, or with NULL removes the stub file of one that has returned.
 CREATE OR REPLACE FUNCTION coldfront._switch_file(p_file text, p_stub jsonb) RETURNS bigint

@@ -21,8 +21,9 @@ BEGIN
           FROM coldfront._time_candidates(p_table) WITH ORDINALITY
          ORDER BY name = v_key DESC, ordinality LIMIT 1;
     END IF;
-    -- With a hot period of zero, the column is the one that tier_table() takes by itself.
-    IF p_hot_period > '0' THEN
+    -- With a hot period of zero, the column is the one that tier_table() takes by itself. The key of a
+    -- partitioned table may be no time.
+    IF p_hot_period > '0' OR EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = p_table) THEN
         v_config.time_column := coalesce(v_config.time_column, 'xmin');
     END IF;
     v_config.hot_period := p_hot_period;
@@ -112,6 +113,7 @@ BEGIN
         WHERE saved_bytes IS DISTINCT FROM 0 OR 'values' IN (SELECT kind FROM unnest(v_found.losses));
     command := format('CALL coldfront.tier_table(%L%s%s, hot_period => %L%s%s);', p_table,
                       CASE WHEN time_column <> 'xmin' OR p_hot_period > '0'
+                                OR EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = p_table)
                            THEN format(', time_column => %L', time_column) END,
                       ', time_unit => ' || quote_literal(v_config.id_scheme), p_hot_period,
                       ', hot_fraction => ' || v_fraction,

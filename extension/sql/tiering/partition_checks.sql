@@ -150,7 +150,11 @@ BEGIN
     PERFORM coldfront._check_tree(NEW.schema_name, NEW.table_name, v_root);
     PERFORM coldfront._check_lifecycle(NEW, (coldfront._range_key(v_root)).key_type);
     -- It must remain possible to turn off the retention of a table that was registered by mistake.
-    IF OLD.retention_period IS NULL OR NEW.retention_period IS NOT NULL THEN
+    -- An upsert has no OLD here.
+    IF NEW.retention_period IS NOT NULL
+       OR NOT EXISTS (SELECT FROM coldfront.partition_config AS c
+                       WHERE (c.schema_name, c.table_name) = (NEW.schema_name, NEW.table_name)
+                         AND c.retention_period IS NOT NULL) THEN
         PERFORM coldfront._check_ids(NEW, false);
     END IF;
     IF NEW.sub_partition_source IS NOT NULL THEN

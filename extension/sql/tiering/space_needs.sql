@@ -1,7 +1,7 @@
 -- How much disk space tiering and untiering need, and which way fits. See lake/free_space.sql.
 
 -- Estimates the cost of the first pass over a table. p_way is "partitions", "copying" for a new heap, or "moving" for
--- an ordinary pass by rows. The factors are those of docs/reference/performance.md.
+-- an ordinary pass by rows. The factors are cautious estimates from `make bench WHAT=scale`.
 CREATE OR REPLACE FUNCTION coldfront._first_pass_cost(p_table regclass, p_way text, p_due_share float8,
                                                       OUT seconds float8, OUT heap float8, OUT lake float8,
                                                       OUT cold_indexes float8, OUT wal float8)

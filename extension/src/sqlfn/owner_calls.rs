@@ -82,7 +82,7 @@ pub unsafe extern "C-unwind" fn coldfront_client_report(call: Call<'_>) -> Datum
     stable_names::keep_schemas();
     // SAFETY: PostgreSQL has made the call.
     let run = || user_code::refusing(|| unsafe { forward(call) });
-    config::with_local(&ORDINARY_CALLER, Some(switch::client()), run)
+    config::with_local(&ORDINARY_CALLER, Some(_client()), run)
 }
 
 /// Calls the implementation, which for an ordinary role runs as a superuser.
@@ -132,9 +132,13 @@ fn _ordinary_caller() -> Option<Oid> {
     ORDINARY_CALLER.get()
 }
 
+/// Returns the role to which a report is shown. The action of a foreign key becomes a table's owner without a function call, and
+/// a parallel worker does not know the calls around it, so the outer user need not be the one who reads it there.
 #[pg_extern]
 fn _client() -> Oid {
-    switch::client()
+    // SAFETY: both only read process-local state.
+    let is_unknown = unsafe { pg_sys::InNoForceRLSOperation() || pg_sys::ParallelWorkerNumber >= 0 };
+    if is_unknown { switch::UNPRIVILEGED_ROLE } else { switch::client() }
 }
 
 #[pg_extern]
