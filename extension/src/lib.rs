@@ -86,6 +86,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     worker::init();
     delta::shmem::init();
     lock_bitmaps::init();
+    pg::block_ranges::init();
     pg::dead_pages::init();
     pg::deadline::record::init();
     pg::lock_delays::init();

@@ -6,7 +6,7 @@
 //! `seq` numbers a client's requests from 1; a reply carries the number of the request it answers.
 //!
 //! The client sends one request and gets one response, except that [`Kind::Cancel`], [`Kind::CloseStream`],
-//! [`Kind::TableContext`], [`Kind::Settle`], [`Kind::Fallback`] and the three input frames have no response. A streamed input
+//! [`Kind::CloseInputs`], [`Kind::TableContext`], [`Kind::Settle`], [`Kind::Fallback`] and the three input frames have no response. A streamed input
 //! is sent after its `Exec`. That `Exec` may fail before the input ends, and the engine then discards the rest.
 
 mod messages;
@@ -103,6 +103,10 @@ pub enum Kind {
     Index = 45,
     /// JSON [`crate::rollup::Request`]. Response: `Done`, with the JSON result of the request.
     Rollups = 46,
+    /// JSON [`crate::block_ranges::Request`]. Response: `Done`, with the JSON result of the request.
+    BlockRanges = 47,
+    /// A JSON list of inputs that no query reads any more.
+    CloseInputs = 48,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -164,6 +168,8 @@ impl TryFrom<u8> for Kind {
             Seek,
             Index,
             Rollups,
+            BlockRanges,
+            CloseInputs,
             Ready,
             Kind::Error,
             Schema,

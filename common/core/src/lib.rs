@@ -6,6 +6,7 @@ pub mod account;
 pub mod address;
 pub mod allocator;
 pub mod backlog;
+pub mod block_ranges;
 pub mod case_mapping;
 pub mod checksum;
 pub mod column_names;

@@ -4,6 +4,7 @@
 //! place of columns that have not been used since its first. Repeated scans of a table that is larger than the cache thus keep
 //! one part of it, where they would otherwise evict each column just before they need it.
 
+use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,8 +28,19 @@ pub struct ColumnSettings {
     pub is_eager: bool,
 }
 
+/// A column of a row group, or of a block range of a heap.
+pub trait Cached: Any + Send + Sync {
+    fn memory_bytes(&self) -> u64;
+}
+
+impl Cached for Column {
+    fn memory_bytes(&self) -> u64 {
+        self.memory_bytes()
+    }
+}
+
 struct Entry {
-    column: Arc<Column>,
+    column: Arc<dyn Any + Send + Sync>,
     bytes: u64,
     used_at: u64,
 }
@@ -103,7 +115,7 @@ impl Columns {
         Self { settings, state: Mutex::default(), expected: Arc::default() }
     }
 
-    fn capacity(&self) -> u64 {
+    pub fn capacity(&self) -> u64 {
         self.settings.bytes.min(allocator::lendable_bytes())
     }
 
@@ -147,11 +159,15 @@ impl Columns {
         self.lock().wish(key, Wish { at: 0, bytes: Some(u64::MAX) });
     }
 
-    pub fn get(&self, key: Key) -> Option<Arc<Column>> {
-        self.lock().entries.get(&key).map(|entry| entry.column.clone())
+    pub fn is_refused(&self, key: Key) -> bool {
+        self.lock().wishes.get(&key).is_some_and(|wish| wish.bytes == Some(u64::MAX))
     }
 
-    pub fn add(&self, admission: &Admission, key: Key, column: &Arc<Column>) {
+    pub fn get<T: Cached>(&self, key: Key) -> Option<Arc<T>> {
+        self.lock().entries.get(&key)?.column.clone().downcast().ok()
+    }
+
+    pub fn add(&self, admission: &Admission, key: Key, column: &Arc<impl Cached>) {
         let (mut state, bytes) = (self.lock(), column.memory_bytes() + ENTRY_BYTES);
         let used_at = state.clock;
         admission.release(bytes);
@@ -245,6 +261,6 @@ mod tests {
         let [_, admitted] = [(); 2].map(|()| case.0.admit(&[(key, 0)]));
         case.0.erase();
         case.0.add(&admitted.unwrap().0, key, &case.1);
-        assert!(case.0.get(key).is_none());
+        assert!(case.0.get::<Column>(key).is_none());
     }
 }

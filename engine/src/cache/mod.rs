@@ -1,7 +1,7 @@
 //! The cache of the lake's files, shared by all instances: blocks in memory and on disk, and unpacked pages, decoded
 //! columns and parsed metadata in memory.
 //!
-//! Only immutable files are cached, so entries never need validation. A cache that is full, damaged or unavailable costs
+//! What a key names never changes, so entries need no validation. A cache that is full, damaged or unavailable costs
 //! time and never causes an error.
 
 mod columns;
@@ -22,7 +22,7 @@ use ring::digest;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::metrics as names;
-pub use columns::{Admission, ColumnSettings, Columns};
+pub use columns::{Admission, Cached, ColumnSettings, Columns};
 pub use disk::{Disk, discard};
 
 const HELD_MIN_BYTES: u64 = 32 << 20;

@@ -4,6 +4,7 @@
 //! applies backpressure to the client. Any other input is *spooled*, first in memory and then to a spill file, and can
 //! be read repeatedly. Only `InputEnd` completes an input; a closed connection never does.
 
+pub mod block_ranges;
 mod session;
 
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use crate::error;
 use crate::ipc;
 use crate::metrics as names;
 use crate::spill::{Block, Spill, SpillFile};
+use block_ranges::{Held, Wanted};
 pub use session::SessionInputs;
 
 /// The queue size at which a streamed input applies backpressure.
@@ -74,6 +76,19 @@ struct State {
     ended: bool,
     /// No statement will read the input any more.
     discarded: bool,
+    /// The next batches are these block ranges.
+    wanted: VecDeque<Wanted>,
+    held: Held,
+}
+
+impl State {
+    /// Adds batches that come from the cache. Returns false if the input is not spooled.
+    fn add_cached(&mut self, batches: Vec<RecordBatch>) -> bool {
+        let Content::Spooled { parts, .. } = &mut self.content else { return false };
+        self.rows += batches.iter().map(|batch| batch.num_rows() as u64).sum::<u64>();
+        parts.extend(batches.into_iter().map(Part::Memory));
+        true
+    }
 }
 
 enum Progress {
@@ -123,8 +138,8 @@ impl Input {
     }
 
     fn new(number: u64, spill: Arc<Spill>, content: Content) -> Arc<Self> {
-        let state =
-            State { schema: None, rows: 0, progress: Progress::Arriving, content, ended: false, discarded: false };
+        let (progress, wanted, held) = (Progress::Arriving, VecDeque::new(), Held::default());
+        let state = State { schema: None, rows: 0, progress, content, ended: false, discarded: false, wanted, held };
         Arc::new(Self { number, spill, state: Mutex::new(state), changed: Condvar::new(), files: OnceLock::new() })
     }
 
@@ -173,11 +188,30 @@ impl Input {
         };
         counter!(names::ROWS_RECEIVED_TOTAL).increment(batch.num_rows() as u64);
         counter!(names::RECEIVED_BYTES_TOTAL).increment(length as u64);
+        if let Some(batches) = state.wanted.pop_front().and_then(|range| range.keep(&batch, &mut state.held)) {
+            state.add_cached(batches);
+            return Ok(());
+        }
         state.rows += batch.num_rows() as u64;
         match &mut state.content {
             Content::Streamed { .. } => self.push_queue(state, batch, &bytes, abandoned),
             Content::Spooled { .. } => self.spool(&mut state, batch, &bytes),
         }
+    }
+
+    /// Adds cached rows, and notes which ranges the client will send for the cache.
+    fn attach(&self, batches: Vec<RecordBatch>, wanted: Vec<Wanted>, held: Held) -> Result<(), InputError> {
+        let mut state = self.lock();
+        if !(matches!(state.progress, Progress::Arriving) && state.add_cached(batches)) {
+            return Err(InputError::new(format!("input {} cannot take cached rows", self.number)));
+        }
+        (state.wanted, state.held) = (wanted.into(), held);
+        Ok(())
+    }
+
+    /// Notes that the block ranges that have not arrived do not suit the cache.
+    pub fn refuse_wanted(&self) {
+        self.lock().wanted.drain(..).for_each(Wanted::refuse);
     }
 
     fn push_queue(
@@ -234,6 +268,7 @@ impl Input {
                 Err(cause) => {
                     let error = InputError(error::from_spill(&cause));
                     state.progress = Progress::Failed(error.clone());
+                    state.wanted.clear();
                     return Err(error);
                 }
             }
@@ -281,6 +316,7 @@ impl Input {
     fn fail(&self, state: &mut State, text: impl Into<String>) -> InputError {
         let error = InputError::new(text);
         state.progress = Progress::Failed(error.clone());
+        state.wanted.clear();
         self.changed.notify_all();
         error
     }

@@ -61,7 +61,7 @@ pub struct Instances {
     gateway: Gateway,
     head_age: Duration,
     journals: Arc<JournalDir>,
-    cache: Arc<Cache>,
+    pub cache: Arc<Cache>,
     /// Notified whenever an instance is opened.
     opened: Sender<()>,
     next: AtomicU64,

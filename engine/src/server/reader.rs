@@ -30,7 +30,7 @@ pub fn run(session: &Arc<Session>) -> io::Result<()> {
         match frame.kind {
             Kind::Cancel => cancel::cancel(session, frame.seq),
             Kind::InputOpen | Kind::InputData | Kind::InputEnd => take_input(session, &mut arriving, frame)?,
-            Kind::CloseStream | Kind::TableContext | Kind::Settle | Kind::Fallback => {
+            Kind::CloseStream | Kind::CloseInputs | Kind::TableContext | Kind::Settle | Kind::Fallback => {
                 session.inbox.push(Job { request: None, frame, guest: None })
             }
             Kind::SharedInputData => take_shared_input(session, frame)?,
@@ -57,7 +57,7 @@ fn claim_after(session: &Session, frame: &Frame, claim: Option<Claim>) -> Option
             drop(claim);
             Some(claims.add_new())
         }
-        Kind::Cancel | Kind::CloseStream | Kind::Settle | Kind::Fallback | Kind::Undo => claim,
+        Kind::Cancel | Kind::CloseStream | Kind::CloseInputs | Kind::Settle | Kind::Fallback | Kind::Undo => claim,
         _ => claim.or_else(|| Some(claims.add())),
     }
 }

@@ -109,6 +109,7 @@ impl Worker {
                 Kind::TableContext => handlers::table_context(self, &job.frame),
                 Kind::Settle => handlers::settle(self, &job.frame),
                 Kind::Fallback => handlers::fallback(self, &job.frame),
+                Kind::CloseInputs => handlers::close_inputs(self, &job.frame),
                 _ => handlers::close_stream(self, &job.frame),
             }
             return self.claim_for_commit();
@@ -147,6 +148,7 @@ impl Worker {
             Kind::Fetch => handlers::fetch(self, request, frame),
             Kind::Share => handlers::share(self, frame),
             Kind::ShareInput => handlers::share_input(self, frame),
+            Kind::BlockRanges => handlers::block_ranges(self, frame),
             Kind::FetchShared => handlers::fetch_shared(self, request, frame),
             Kind::Progress => handlers::progress(self, frame),
             Kind::Rollups => handlers::rollups(self, request, frame),

@@ -58,6 +58,11 @@ impl Overlay {
         Ok(Self { staged: view.inputs(), ..found })
     }
 
+    /// Returns the inputs that were sent for this overlay alone.
+    pub fn own_inputs(&self) -> impl Iterator<Item = u64> {
+        self.deletes.iter().copied().chain(self.rows.as_ref().map(|rows| rows.input))
+    }
+
     /// Makes the engine skip these rows too.
     pub fn exclude(&mut self, rows: &RowSet) -> Result<()> {
         self.deletes.extend(rows.send()?);

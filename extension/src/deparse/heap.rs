@@ -149,6 +149,12 @@ impl<'a> Heap<'a> {
         table_rows::has_only_hot_rows(self.rows.entry(1))
     }
 
+    /// Whether the engine's statement discards each row that the plan does. It knows nothing of policies and samples.
+    pub fn has_only_repeated_conditions(&self) -> bool {
+        let entry = self.rows.entry(1);
+        entry.security_quals().is_empty() && entry.tablesample().is_none()
+    }
+
     pub fn is_filtered(&self) -> bool {
         self.rows.where_clause().is_some() || !self.rows.entry(1).security_quals().is_empty()
     }

@@ -156,11 +156,11 @@ impl<'a> Statement<'a> {
     }
 }
 
-/// Sends an array of rows to the engine, and returns a query that reads them.
+/// Sends an array of rows to the engine, and returns the input and a query that reads it.
 ///
 /// # Safety
 /// `rows` is a non-null array of records whose fields match `columns`.
-pub unsafe fn send(rows: pg_sys::Datum, columns: &[(String, ColumnType)]) -> Result<String> {
+pub unsafe fn send(rows: pg_sys::Datum, columns: &[(String, ColumnType)]) -> Result<(u64, String)> {
     let target = |(attribute, (name, ty)): (i16, &(String, ColumnType))| Target::new(attribute, *ty, name.clone());
     let mut batches = RowBatches::new((1..).zip(columns).map(target).collect(), false);
     // SAFETY: `rows` is a non-null array of records whose fields match `columns`.
@@ -169,7 +169,7 @@ pub unsafe fn send(rows: pg_sys::Datum, columns: &[(String, ColumnType)]) -> Res
             batches.add_values(|attribute| io::column_of_row(row, attribute))?;
         }
     }
-    batches.into_query()
+    Ok((batches.input, batches.into_query()?))
 }
 
 /// Whether the engine receives each value of a type unchanged. An infinite date or timestamp causes a fallback.

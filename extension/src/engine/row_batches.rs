@@ -7,6 +7,7 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch, builder::StringBuilder};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use coldfront_core::{
+    block_ranges,
     frame::{BATCH_TARGET_BYTES, FRAME_MAX_BYTES, Kind},
     quote, sqlstate,
     types::ColumnType,
@@ -27,6 +28,8 @@ use crate::{
 
 /// The maximum number of rows in a batch.
 const BATCH_ROWS_MAX: usize = 65_536;
+/// The cache takes no block range that is larger than this.
+const RANGE_BYTES_MAX: usize = 4 * BATCH_TARGET_BYTES;
 /// The approximate size of a row's file name and position.
 const IDENTITY_BYTES: usize = 100;
 
@@ -40,6 +43,8 @@ pub struct RowBatches {
     rows: usize,
     bytes: usize,
     last_row_bytes: usize,
+    /// The rows belong to a block range, which must be one batch.
+    is_in_range: bool,
     writer: Option<StreamWriter<Vec<u8>>>,
     schema: SchemaRef,
     /// The connection to a shared input and its key, if the rows go there instead of to this session.
@@ -64,6 +69,7 @@ impl RowBatches {
             rows: 0,
             bytes: 0,
             last_row_bytes: 0,
+            is_in_range: false,
             writer: None,
             schema: Arc::new(Schema::new(fields)),
             guest: None,
@@ -86,7 +92,7 @@ impl RowBatches {
 
     /// Opens the input for the processes of a parallel query, and returns the key with which they [`Self::join`] it.
     pub fn share(&mut self) -> Result<u64> {
-        self.open()?;
+        self.ensure_open()?;
         decode(&session::with(|s| s.connection()?.call(Kind::ShareInput, Kind::Done, &self.input, Interrupts::Serve))?)
     }
 
@@ -149,9 +155,7 @@ impl RowBatches {
 
     /// Adds a row, opening the input and sending full batches as needed.
     pub fn add(&mut self, slot: Slot<'_>) -> Result<()> {
-        if !self.is_open() {
-            self.open()?;
-        }
+        self.ensure_open()?;
         self.convert(slot)?;
         if self.complete_row() { self.send() } else { Ok(()) }
     }
@@ -161,9 +165,7 @@ impl RowBatches {
     /// # Safety
     /// The values must have the types of the targets.
     pub unsafe fn add_values(&mut self, value: impl Fn(i16) -> Option<Datum>) -> Result<()> {
-        if !self.is_open() {
-            self.open()?;
-        }
+        self.ensure_open()?;
         // SAFETY: the row has the types of the targets.
         unsafe { self.convert_values(|target| value(target.attribute)) }?;
         if self.complete_row() { self.send() } else { Ok(()) }
@@ -177,9 +179,7 @@ impl RowBatches {
     /// # Safety
     /// The values must have the type of that target.
     pub unsafe fn add_column(&mut self, position: usize, values: &[Option<Datum>]) -> Result<()> {
-        if !self.is_open() {
-            self.open()?;
-        }
+        self.ensure_open()?;
         let room = (FRAME_MAX_BYTES / 2).saturating_sub(self.bytes);
         // SAFETY: the column was created for the type of its target.
         self.bytes += unsafe { self.columns[position].append_all(values, room) }?;
@@ -189,7 +189,31 @@ impl RowBatches {
     /// Completes the rows whose columns have been added, and sends the batch if it is full.
     pub fn complete_rows(&mut self, rows: usize) -> Result<()> {
         (self.rows, self.last_row_bytes) = (self.rows + rows, 0);
-        if self.is_full() { self.send() } else { Ok(()) }
+        if self.is_in_range && self.bytes > RANGE_BYTES_MAX {
+            return Err(Error::value(
+                "22001",
+                "coldfront: the rows of a block range are too large to be cached".to_owned(),
+            ));
+        }
+        if self.is_full() && !self.is_in_range { self.send() } else { Ok(()) }
+    }
+
+    /// Makes a request about the block ranges of this input.
+    pub fn ask(&mut self, request: &block_ranges::Request) -> Result<Option<Vec<block_ranges::State>>> {
+        self.ensure_open()?;
+        decode(&session::with(|s| s.connection()?.call(Kind::BlockRanges, Kind::Done, request, Interrupts::Serve))?)
+    }
+
+    /// Sends the rows that `add` adds by columns as one batch, or none of them. No other rows may be waiting.
+    ///
+    /// # Errors
+    /// Class 22 if they are too large, or if the lake cannot store a value.
+    pub fn send_range<T>(&mut self, add: impl FnOnce(&mut Self) -> Result<T>) -> Result<()> {
+        self.is_in_range = true;
+        let added = add(self);
+        self.is_in_range = false;
+        added.inspect_err(|_| self.discard())?;
+        self.send()
     }
 
     /// Ends the input, and returns a query that yields its rows under the names of the targets.
@@ -231,6 +255,10 @@ impl RowBatches {
     fn start_writer(&mut self) -> Result<Vec<u8>> {
         let writer = StreamWriter::try_new(Vec::new(), &self.schema).map_err(|e| unwritable(&e))?;
         Ok(std::mem::take(self.writer.insert(writer).get_mut()))
+    }
+
+    fn ensure_open(&mut self) -> Result<()> {
+        if self.is_open() { Ok(()) } else { self.open() }
     }
 
     /// Announces the input to the engine.

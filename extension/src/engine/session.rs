@@ -281,6 +281,15 @@ impl Session {
         }
     }
 
+    /// Frees inputs that would otherwise keep their memory until the transaction ends, without waiting and without failing.
+    pub fn close_inputs(&mut self, inputs: &[u64]) {
+        if self.txn.used
+            && let Some(connection) = &mut self.connection
+        {
+            connection.post_json(Kind::CloseInputs, &inputs);
+        }
+    }
+
     /// Resets the transaction state, and tells the engine the outcome if it holds a part of the transaction. Cannot fail.
     pub fn end_transaction(&mut self, committed: bool) {
         embedded::log::end_transaction(committed, self.txn.prepared);

@@ -10,9 +10,9 @@ use super::{
 
 /// No page has a tuple at this offset or beyond, because each needs a line pointer and an aligned header.
 pub const OFFSETS: u64 = (pg_sys::BLCKSZ as u64 - PAGE_HEADER_BYTES) / (24 + 4) + 1;
-const PAGE_HEADER_BYTES: u64 = 24;
+pub(super) const PAGE_HEADER_BYTES: u64 = 24;
 /// The visibility map has two bits for each page.
-const BLOCKS_PER_MAP_PAGE: BlockNumber = (pg_sys::BLCKSZ - PAGE_HEADER_BYTES as u32) * 4;
+pub(super) const BLOCKS_PER_MAP_PAGE: BlockNumber = (pg_sys::BLCKSZ - PAGE_HEADER_BYTES as u32) * 4;
 
 /// A tuple that the snapshot sees.
 #[derive(Clone, Copy)]

@@ -6,6 +6,7 @@
 mod acting;
 pub mod analysis;
 pub mod auth;
+pub mod block_ranges;
 pub mod call;
 pub mod cancel;
 pub mod cast;

@@ -2,6 +2,7 @@
 //!
 //! For a large table, [`parallel_path`] puts a [`sender`] below a Gather, so that each process sends the rows that it reads.
 
+mod cached;
 mod comparison;
 mod copy;
 pub mod costs;
@@ -12,12 +13,14 @@ pub mod sender;
 use pgrx::pg_sys::{self};
 use serde::{Deserialize, Serialize};
 
+use self::cached::Remainder;
 use crate::{
     convert::target::Target,
     deparse::heap::{self, Heap},
     engine::row_batches::RowBatches,
     error::Result,
     pg::tree::Tree,
+    scan::node::ScanNode,
 };
 
 /// A heap table in the plan of a custom scan.
@@ -27,13 +30,16 @@ pub struct HeapRows {
     /// The size of the table when the query was planned.
     pub planned_pages: u32,
     columns: Vec<Target>,
+    /// The statement may get any row of the table.
+    may_use_cache: bool,
     /// The one-based index of the InitPlan among the statement's subplans.
     plan: i32,
 }
 
 impl HeapRows {
     pub fn new(heap: &Heap) -> Self {
-        Self { relation: heap.relation.to_u32(), planned_pages: heap.pages, columns: heap.columns(), plan: 0 }
+        let (relation, may_use_cache) = (heap.relation.to_u32(), heap.has_only_repeated_conditions());
+        Self { relation, planned_pages: heap.pages, columns: heap.columns(), may_use_cache, plan: 0 }
     }
 
     /// Finds the InitPlan that sets `parameter`, with which the planner has replaced [`Heap::sub_link`].
@@ -60,12 +66,14 @@ impl HeapRows {
     }
 
     /// Sends the rows. Returns the subquery that replaces the table in the engine's SQL, or `None` if the engine cannot
-    /// represent a value. In that case, the rows cannot be sent again.
+    /// represent a value. In that case, the rows cannot be sent again. It adds the pages that the engine has cached to `cached`.
     ///
     /// # Safety
-    /// `estate` runs the plan for which [`Self::find_plan`] was called.
-    pub unsafe fn send(&self, estate: Tree<pg_sys::EState>, is_rescan: bool) -> Result<Option<String>> {
+    /// The executor of `node` runs the plan for which [`Self::find_plan`] was called.
+    pub unsafe fn send(&self, node: &ScanNode, is_rescan: bool, cached: &mut u64) -> Result<Option<String>> {
+        let estate = node.estate();
         let mut rows = RowBatches::for_query(self.columns.clone());
+        node.own_input(rows.input);
         // SAFETY: the subplan is initialized, and it returns the columns in their order.
         unsafe {
             let plan = self.state(estate);
@@ -73,10 +81,15 @@ impl HeapRows {
             if is_rescan {
                 pg_sys::ExecReScan(plan.as_ptr());
             }
-            let is_complete = match sender::is_below(plan) {
-                true => rows.share().map(|key| sender::run_all(plan, key, &self.columns)),
-                false => copy::all_rows(plan, &mut rows),
-            };
+            let remainder = if self.may_use_cache { Remainder::attach(plan, &mut rows) } else { Ok(None) };
+            let is_complete = remainder.and_then(|remainder| match remainder {
+                Some(remainder) => {
+                    *cached += remainder.cached_blocks();
+                    copy::is_complete(|| remainder.send(&mut rows))
+                }
+                None if sender::is_below(plan) => rows.share().map(|key| sender::run_all(plan, key, &self.columns)),
+                None => copy::all_rows(plan, &mut rows),
+            });
             pg_sys::MemoryContextSwitchTo(caller);
             if is_complete? {
                 return Ok(Some(format!("({})", rows.into_query()?)));

@@ -45,6 +45,8 @@ struct PushdownScan {
     /// The snapshot sees only some of the changes that the transaction had made when the statement began.
     misses_own_changes: bool,
     has_read_heaps: bool,
+    /// The number of their pages that the engine had cached.
+    cached_pages: u64,
     /// See [`Bindings`] for these three fields.
     heaps: Vec<String>,
     is_wide: bool,
@@ -92,6 +94,7 @@ impl PushdownScan {
     fn send_heaps(&mut self) -> Result<bool> {
         let is_rescan = std::mem::replace(&mut self.has_read_heaps, true);
         self.heaps.clear();
+        self.node.release_inputs();
         if fallback_plan::has_outgrown(&self.plan.heaps) {
             return Ok(false);
         }
@@ -99,7 +102,8 @@ impl PushdownScan {
             lake::require_configured()?;
             session::ensure_connected()?;
             // SAFETY: the executor state is that of the node's plan.
-            let Some(rows) = unsafe { heap.send(self.node.estate(), is_rescan) }? else { return Ok(false) };
+            let rows = unsafe { heap.send(&self.node, is_rescan, &mut self.cached_pages) }?;
+            let Some(rows) = rows else { return Ok(false) };
             self.heaps.push(rows);
         }
         Ok(true)

@@ -79,7 +79,9 @@ pub unsafe fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) ->
             Piece::Rows { value, columns } => {
                 let rows = node.value(*value).expect("an ARRAY subquery is never NULL");
                 // SAFETY: the planner built this value as an array of rows with these columns.
-                sql.push_str(&unsafe { local_rows::send(rows, columns) }?);
+                let (input, query) = unsafe { local_rows::send(rows, columns) }?;
+                node.own_input(input);
+                sql.push_str(&query);
             }
             // SAFETY: the planner derived the type from that of the expression.
             Piece::Value(n, ty) => sql.push_str(&unsafe { render(node.value(*n), *ty) }?),

@@ -1,12 +1,14 @@
 //! The executor state that every scan of cold tables has.
 
+use std::cell::RefCell;
+
 use coldfront_core::ident::TableRef;
 use pgrx::pg_sys::{self, Datum};
 
 use super::{shared, stream::Stream};
 use crate::{
     delta::{Content, Overlay, bulk::View, stale_snapshot},
-    engine::version::Version,
+    engine::{session, version::Version},
     error::{OrRaise, Result},
     pg::{
         expressions,
@@ -41,11 +43,14 @@ pub struct ScanNode {
     /// The scan continues that of a real table.
     pub is_nested: bool,
     pub stream: Stream,
+    /// The inputs that only this scan reads.
+    inputs: RefCell<Vec<u64>>,
 }
 
 impl Drop for ScanNode {
     fn drop(&mut self) {
         self.stream.close();
+        self.release_inputs();
         shared::leave(self.executor());
     }
 }
@@ -75,7 +80,19 @@ impl ScanNode {
         let is_nested = views.is_some();
         let views = views.unwrap_or_else(|| tables.iter().map(view).collect());
         shared::join(estate.as_ptr() as usize);
-        Self { estate, econtext, values, condition, tables, views, is_nested, stream }
+        Self { estate, econtext, values, condition, tables, views, is_nested, stream, inputs: RefCell::default() }
+    }
+
+    pub fn own_input(&self, input: u64) {
+        self.inputs.borrow_mut().push(input);
+    }
+
+    /// Lets the engine free the scan's own inputs. Its stream must be closed.
+    pub fn release_inputs(&mut self) {
+        let inputs = self.inputs.take();
+        if !inputs.is_empty() {
+            session::try_with(|s| s.close_inputs(&inputs));
+        }
     }
 
     pub fn estate(&self) -> Tree<'_, pg_sys::EState> {
@@ -134,6 +151,8 @@ impl ScanNode {
             Some(delta) => Overlay::send(delta, self.snapshot(), view, content),
             None => Ok(Overlay::default()),
         };
-        self.tables.iter().zip(&self.views).map(send).collect()
+        let overlays = self.tables.iter().zip(&self.views).map(send).collect::<Result<Vec<_>>>()?;
+        self.inputs.borrow_mut().extend(overlays.iter().flat_map(Overlay::own_inputs));
+        Ok(overlays)
     }
 }

@@ -16,13 +16,15 @@ pub type Advance = unsafe fn(*mut ScanState) -> Option<pg_sys::TableScanDesc>;
 #[repr(C)]
 pub struct TableScanNode {
     pub base: CustomScanState,
-    /// This is set if the node only filters and projects the rows of a sequential scan of the heap part.
+    /// The node only filters and projects rows of the heap part.
+    pub is_plain: bool,
+    /// This is set if it takes them from a sequential scan.
     pub advance: Option<Advance>,
 }
 
 /// The pages of a scan whose rows have yet to pass the conditions of its node.
 pub struct Pages<'a> {
-    pub node: Tree<'a, ScanState>,
+    node: Tree<'a, ScanState>,
     advance: Advance,
 }
 
@@ -32,29 +34,66 @@ pub fn is_plain_heap(table: Rel<'_>) -> bool {
     table.read(|entry| entry.rd_tableam) == unsafe { pg_sys::GetHeapamTableAmRoutine() }
 }
 
-impl<'a> Pages<'a> {
-    /// Returns `None` if the node has to run by itself.
+/// A node whose rows are those of a table's own storage that its snapshot sees and its conditions accept.
+#[derive(Clone, Copy)]
+pub struct PlainScan<'a> {
+    pub node: Tree<'a, ScanState>,
+    /// This is `None` if the node uses an index.
+    advance: Option<Advance>,
+}
+
+impl<'a> PlainScan<'a> {
     pub fn of(node: Tree<'a, PlanState>) -> Option<Self> {
         let (plan, estate) = (node.plan(), node.estate());
         let is_table_scan = plan.downcast::<pg_sys::CustomScan>().is_some_and(|scan| scan.provider() == TABLE_SCAN);
-        if !(is_table_scan || plan.tag() == Tag::T_SeqScan) || estate.is_rechecking() || !estate.snapshot().is_mvcc() {
+        let is_standard = matches!(plan.tag(), Tag::T_SeqScan | Tag::T_IndexScan | Tag::T_BitmapHeapScan);
+        if !(is_table_scan || is_standard) || estate.is_rechecking() || !estate.snapshot().is_mvcc() {
             return None;
         }
-        // SAFETY: both kinds of node begin with a scan state, and the provider identifies the struct of the second.
+        // SAFETY: these kinds of node begin with a scan state, and the provider identifies the struct of the first.
         unsafe {
             let node = Tree::<ScanState>::new(node.as_ptr().cast());
-            let table = node.relation()?;
+            let (table, is_sequential) = (node.relation()?, plan.tag() == Tag::T_SeqScan);
             let is_real = real_tables::is_real(table);
-            // Only a shared scan of a real table stops at the end of its heap part.
-            let is_shared = (*node.as_ptr()).ss_currentScanDesc.as_ref().is_some_and(|it| !it.rs_parallel.is_null());
-            let advance = match is_table_scan {
-                true => (*node.as_ptr().cast::<TableScanNode>()).advance?,
-                false => (is_plain_heap(table) || (is_real && is_shared)).then_some(advance_sequential as Advance)?,
+            let (is_plain, advance) = match node.as_ptr().cast::<TableScanNode>() {
+                own if is_table_scan => ((*own).is_plain, (*own).advance),
+                // Only a parallel scan of a real table stops at the end of its heap part.
+                _ => (
+                    is_plain_heap(table) || (is_real && is_sequential && plan.parallel_aware()),
+                    is_sequential.then_some(advance_sequential as Advance),
+                ),
             };
-            (!(is_real && delta::may_hide_rows())).then_some(Self { node, advance })
+            (is_plain && !(is_real && delta::may_hide_rows())).then_some(Self { node, advance })
         }
     }
 
+    pub fn table(self) -> Rel<'a> {
+        self.node.relation().expect("the node scans a table")
+    }
+
+    pub fn is_sequential(self) -> bool {
+        self.advance.is_some()
+    }
+
+    /// Returns the conditions that an index applies, and the node does not.
+    pub fn index_conditions(self) -> impl Iterator<Item = Tree<'a>> {
+        let plan = self.node.plan_state().plan();
+        let ordered = plan.downcast::<pg_sys::IndexScan>().map(|scan| scan.indexqualorig());
+        ordered.or(plan.downcast::<pg_sys::BitmapHeapScan>().map(|scan| scan.bitmapqualorig())).into_iter().flatten()
+    }
+
+    /// Returns `None` if the node has to run by itself.
+    pub fn pages(self) -> Option<Pages<'a>> {
+        // SAFETY: the node's scan is null or valid.
+        let scan = unsafe { (*self.node.as_ptr()).ss_currentScanDesc.as_ref() };
+        // A Gather that has started no workers does not share its scans.
+        let is_shared = scan.is_some_and(|it| !it.rs_parallel.is_null());
+        let may_reach_lake = self.node.plan_state().plan().tag() == Tag::T_SeqScan && !is_plain_heap(self.table());
+        self.advance.filter(|_| is_shared || !may_reach_lake).map(|advance| Pages { node: self.node, advance })
+    }
+}
+
+impl Pages<'_> {
     /// Advances heap's scan to its next row, and returns it.
     ///
     /// # Safety

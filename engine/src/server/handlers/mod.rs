@@ -1,5 +1,6 @@
 //! The request handlers, one file for each kind of request.
 
+mod block_ranges;
 mod bucket;
 mod close;
 mod commit;
@@ -25,7 +26,8 @@ mod upkeep;
 mod vectors;
 mod write;
 
-pub use close::close_stream;
+pub use block_ranges::block_ranges;
+pub use close::{close_inputs, close_stream};
 pub use commit::{commit, protocol};
 pub use describe::describe;
 pub use embedded::{settle, table_context};

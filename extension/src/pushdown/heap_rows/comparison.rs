@@ -4,7 +4,13 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use coldfront_core::{
+    block_ranges,
+    epoch::{EPOCH_DAYS, EPOCH_MICROS},
+    types::ColumnType,
+};
 use pgrx::pg_sys::{self, DATEOID, Datum, INT2OID, INT4OID, INT8OID, Oid, TIMESTAMPOID, TIMESTAMPTZOID};
+use uuid::Uuid;
 
 use crate::{
     pg::{collation, functions, io, tree::Tree},
@@ -158,6 +164,26 @@ fn retain<T: Copy>(values: &[Option<Datum>], rows: &mut Vec<T>, accepts: impl Fn
 }
 
 impl Test {
+    /// Returns the same test for values that have been sent with this type.
+    pub fn for_engine(self, ty: ColumnType) -> Option<block_ranges::Test> {
+        let shifted = |ranges: Vec<RangeInclusive<i64>>, by: i64| {
+            let shift = |range: &RangeInclusive<i64>| range.start().saturating_add(by)..=range.end().saturating_add(by);
+            block_ranges::Test::Within(ranges.iter().map(shift).collect())
+        };
+        Some(match (self, ty) {
+            (Self::Within(_, ranges), ColumnType::Int2 | ColumnType::Int4 | ColumnType::Int8) => shifted(ranges, 0),
+            (Self::Within(_, ranges), ColumnType::Date) => shifted(ranges, EPOCH_DAYS.into()),
+            (Self::Within(_, ranges), ColumnType::Timestamp | ColumnType::Timestamptz) => shifted(ranges, EPOCH_MICROS),
+            (Self::Text(all), ColumnType::Text) => {
+                block_ranges::Test::Text(all.into_iter().map(|it| String::from_utf8(it).ok()).collect::<Option<_>>()?)
+            }
+            (Self::Uuid(all), ColumnType::Uuid) => {
+                block_ranges::Test::Text(all.into_iter().map(|it| Uuid::from_bytes(it).to_string()).collect())
+            }
+            _ => return None,
+        })
+    }
+
     /// # Safety
     /// The values are those of the compared column in these rows.
     pub unsafe fn retain<T: Copy>(&self, values: &[Option<Datum>], rows: &mut Vec<T>) {

@@ -10,6 +10,7 @@ use crate::{
     engine::row_batches::RowBatches,
     error::{Error, Result},
     pg::{executor, handles::Slot, tree::Tree},
+    scan::pages::PlainScan,
 };
 
 struct Destination<'a> {
@@ -24,23 +25,27 @@ struct Destination<'a> {
 /// # Safety
 /// The node is initialized, and returns the columns of `rows` in their order.
 pub unsafe fn all_rows(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> Result<bool> {
-    allocator::keep_buffers(KEPT_BUFFER_BYTES);
     // SAFETY: the condition is the same.
-    match unsafe { copy(plan, rows) } {
+    is_complete(|| unsafe { copy(plan, rows) })
+}
+
+/// Runs a copy. Returns false if it has stopped at a value that the engine cannot represent.
+pub fn is_complete<T>(copy: impl FnOnce() -> Result<T>) -> Result<bool> {
+    allocator::keep_buffers(KEPT_BUFFER_BYTES);
+    match copy() {
         Err(error) if error.sqlstate().starts_with("22") => Ok(false),
         outcome => outcome.map(|_| true),
     }
 }
 
-/// Returns the children of an Append that runs each of them once.
-fn partitions(plan: Tree<pg_sys::PlanState>) -> Option<impl Iterator<Item = Tree<pg_sys::PlanState>>> {
+/// Returns the children of an Append that runs each of them once, in one process or in several.
+pub fn partitions(plan: Tree<pg_sys::PlanState>) -> Option<impl Iterator<Item = Tree<pg_sys::PlanState>>> {
     // SAFETY: the node is initialized, and the state of its pruning is null or valid.
     let (append, pruning) = unsafe {
         let append = &*plan.downcast::<pg_sys::AppendState>()?.as_ptr();
         (append, append.as_prune_state.as_ref())
     };
-    let chooses =
-        plan.plan().parallel_aware() || append.as_nasyncplans > 0 || pruning.is_some_and(|it| it.do_exec_prune);
+    let chooses = append.as_nasyncplans > 0 || pruning.is_some_and(|it| it.do_exec_prune);
     plan.appended().filter(|_| !chooses)
 }
 
@@ -49,7 +54,8 @@ fn partitions(plan: Tree<pg_sys::PlanState>) -> Option<impl Iterator<Item = Tree
 /// # Safety
 /// As for [`all_rows`].
 unsafe fn copy(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> Result<u64> {
-    let (children, pages) = (partitions(plan), PageCopy::of(plan));
+    let children = partitions(plan).filter(|_| !plan.plan().parallel_aware());
+    let pages = PlainScan::of(plan).and_then(|scan| Some((scan.pages()?, PageCopy::of(scan)?)));
     // SAFETY: this does what `ExecProcNode` does around the work of a node. The children of an Append have its columns.
     unsafe {
         if children.is_none() && pages.is_none() {
@@ -61,7 +67,7 @@ unsafe fn copy(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> Result<u
         let counts = (*plan.as_ptr()).instrument;
         counts.as_mut().into_iter().for_each(|counts| pg_sys::InstrStartNode(counts));
         let copied = match pages {
-            Some(pages) => pages.run(rows),
+            Some((pages, copy)) => copy.run(&|| pages.next(), rows),
             None => children.into_iter().flatten().try_fold((0, 0), |(sum, _), it| Ok((sum + copy(it, rows)?, 0))),
         };
         if let Some(counts) = counts.as_mut() {

@@ -1,9 +1,6 @@
 //! Copies the rows of a sequential scan to an input of the engine a page at a time, and tells the planner what that saves.
 
-use pgrx::{
-    pg_guard,
-    pg_sys::{self, PlanState},
-};
+use pgrx::{pg_guard, pg_sys};
 
 use super::comparison::{Comparison, Test};
 use crate::{
@@ -20,7 +17,7 @@ use crate::{
     },
     scan::{
         comparisons,
-        pages::{self, Pages},
+        pages::{self, PlainScan},
     },
 };
 
@@ -29,18 +26,18 @@ const COMPARING_SHARE: f64 = 0.3;
 const INTERPRETING_SHARE: f64 = 0.75;
 
 pub struct PageCopy<'a> {
-    pages: Pages<'a>,
+    pub scan: PlainScan<'a>,
     /// The attribute of each output.
-    outputs: Vec<i16>,
+    pub outputs: Vec<i16>,
     comparisons: Vec<Comparison<'a>>,
     /// The node has other conditions too. It then tests all of them again.
     has_other_conditions: bool,
 }
 
 impl<'a> PageCopy<'a> {
-    /// Returns `None` unless the node is a sequential scan that returns columns.
-    pub fn of(node: Tree<'a, PlanState>) -> Option<Self> {
-        let (pages, plan) = (Pages::of(node)?, node.plan());
+    /// Returns `None` unless the node returns columns, and any conditions of its index are comparisons.
+    pub fn of(scan: PlainScan<'a>) -> Option<Self> {
+        let plan = scan.node.plan_state().plan();
         let relid = plan.scanned_entry()?;
         let column =
             |output: Tree<pg_sys::TargetEntry>| comparisons::own_column(output.expr(), relid).filter(|it| *it > 0);
@@ -52,21 +49,39 @@ impl<'a> PageCopy<'a> {
             has_gap |= found.is_none();
             found
         };
-        let comparisons = Vec::from_iter(plan.qual().iter().filter_map(comparison));
-        Some(Self { pages, outputs, has_other_conditions: comparisons.len() < plan.qual().len(), comparisons })
+        let own = Vec::from_iter(plan.qual().iter().filter_map(comparison));
+        let has_other_conditions = own.len() < plan.qual().len();
+        let indexed = scan.index_conditions().map(|condition| Comparison::of(condition, relid));
+        let comparisons = indexed.chain(own.into_iter().map(Some)).collect::<Option<_>>()?;
+        Some(Self { scan, outputs, has_other_conditions, comparisons })
+    }
+
+    /// Returns a copy of all rows, whatever the conditions of the node.
+    pub fn unfiltered(&self) -> Self {
+        Self { outputs: self.outputs.clone(), comparisons: Vec::new(), has_other_conditions: false, ..*self }
+    }
+
+    /// Evaluates the comparisons of the outputs, and returns each with the position of its output.
+    pub fn tests_of_outputs(&self) -> impl Iterator<Item = (usize, Test)> {
+        let position = |comparison: &Comparison| self.outputs.iter().position(|it| *it == comparison.attribute);
+        self.comparisons.iter().filter_map(move |it| Some((position(it)?, self.test(it))))
     }
 
     fn test(&self, comparison: &Comparison<'a>) -> Test {
         // SAFETY: the values of a comparison have neither columns nor subplans, and stay in the current memory context.
-        unsafe { comparison.test(|value| Expression::detached(value, self.pages.node.plan_state()).value()) }
+        unsafe { comparison.test(|value| Expression::detached(value, self.scan.node.plan_state()).value()) }
     }
 
     /// Returns the number of rows that the node would have returned, and of those that it would have discarded.
     ///
     /// # Safety
-    /// The node has not begun since its last rescan, and has the columns of `input` in their order.
-    pub unsafe fn run(&self, input: &mut RowBatches) -> Result<(u64, u64)> {
-        let (node, mut memory) = (self.pages.node, RowMemory::new());
+    /// The node is not running, and has the columns of `input` in their order. `next` advances a scan of heap's on its table.
+    pub unsafe fn run(
+        &self,
+        next: &dyn Fn() -> Option<pg_sys::TableScanDesc>,
+        input: &mut RowBatches,
+    ) -> Result<(u64, u64)> {
+        let (node, mut memory) = (self.scan.node, RowMemory::new());
         let attributes = self.comparisons.iter().map(|it| it.attribute).chain(self.outputs.clone());
         let mut columns = PageColumns::new(node.slot().descriptor(), attributes.max().unwrap_or(0));
         let mut tests = Vec::from_iter(self.comparisons.iter().map(|it| (it, None)));
@@ -76,7 +91,7 @@ impl<'a> PageCopy<'a> {
         // SAFETY: each page is done before the next is read. The tests and the input copy what they keep.
         unsafe {
             let filter = self.has_other_conditions.then(|| Filter::of_node(node.plan_state()));
-            while let Some(scan) = self.pages.next() {
+            while let Some(scan) = next() {
                 columns.take_page(scan, &mut rows);
                 scanned += rows.len() as u64;
                 memory.run(|| {

@@ -64,6 +64,11 @@ pub fn is_below(plan: Tree<PlanState>) -> bool {
         && plan.outer().downcast::<CustomScanState>().is_some_and(|child| std::ptr::eq(child.methods(), &EXECUTION.0))
 }
 
+/// Returns the plan that each sender runs, if the node is their Gather.
+pub fn scan_below(plan: Tree<PlanState>) -> Option<Tree<PlanState>> {
+    is_below(plan).then(|| plan.outer().expect_kind::<CustomScanState>().custom_ps().at(0))
+}
+
 /// Lets the processes fill the input with this key. Returns true when all have finished, and false as soon as one has met
 /// a value that the engine cannot represent.
 ///

@@ -85,6 +85,7 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
             misses_own_changes: false,
             has_read_heaps: false,
             heaps: Vec::new(),
+            cached_pages: 0,
             is_wide: false,
             materialize: if is_parameterized { Materialize::Disabled } else { Materialize::First },
         };
@@ -178,6 +179,9 @@ unsafe extern "C-unwind" fn explain_node(
         out.engine_work("query", &plan.sql, plan.is_blocking, plan.unfinished.as_deref());
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
             out.query_stats(&scan.node.stream);
+            if scan.cached_pages > 0 {
+                out.number(c"Heap Pages Cached", scan.cached_pages);
+            }
             if let Some(cause) = scan.fallback.as_ref().and_then(|fallback| fallback.cause) {
                 out.text(c"Engine Fallback", cause.label());
             }

@@ -156,9 +156,10 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, _estate: *mut pg_s
         (*node).custom_ps = node::list(child.map(Tree::as_ptr));
         let state = initial_state(scan, child, flags);
         let State { plan, cold, costly, .. } = &state;
-        let is_sequential = plan.has_only_hot_rows && child.is_none() && plan.index.is_none() && plan.order.is_empty();
-        if is_sequential && !plan.is_fetched_again && costly.is_none() && cold.nested.view.is_empty() {
-            (*node.cast::<Node>()).base.advance = Some(advance);
+        let (base, has_no_extras) = (&mut (*node.cast::<Node>()).base, !plan.is_fetched_again && costly.is_none());
+        base.is_plain = plan.has_only_hot_rows && plan.order.is_empty() && has_no_extras && cold.nested.view.is_empty();
+        if child.is_none() && plan.index.is_none() {
+            base.advance = Some(advance);
         }
         (*node.cast::<Node>()).state = scan.memory().keep(state);
     }
