@@ -251,6 +251,22 @@ def test_a_restored_table_keeps_its_omissions(db, bucket_store, name, is_refresh
     assert columns(db, bucket_store, name) == ["id", "n"]
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_dump_keeps_the_omissions_of_a_table_whose_publication_it_lacks(site, db, bucket_store, has_ended):
+    publish_without_v(db, bucket_store)
+    if has_ended:
+        offload(db, None)
+    db.execute("ALTER TABLE facts RENAME TO renamed; ALTER TABLE renamed RENAME v TO w")
+    dump = site.pg.tool("pg_dump", "-d", db.info.dsn).stdout
+    with new_database(site.pg, name := f"db{next(_numbers)}") as copy:
+        site.pg.tool("psql", "-d", copy.info.dsn, "-v", "ON_ERROR_STOP=1", input=dump)
+        bucket_store.give_key(copy)
+        copy.execute("ALTER TABLE renamed RENAME w TO x; CREATE TABLE facts USING iceberg AS TABLE facts_was")
+        offload(copy, bucket_store.new_bucket(), more=HOURLY)
+        assert columns(copy, bucket_store, "renamed") == columns(copy, bucket_store, "facts") == ["id", "n"]
+    db.execute(f"DROP DATABASE {name} (FORCE)")
+
+
 def test_a_restored_table_with_its_own_policy_is_published_only_if_it_was(db, bucket_store):
     offload(db, bucket := bucket_store.new_bucket(), more=HOURLY)
     location = f"{bucket}/tables/{db.info.dbname}"
