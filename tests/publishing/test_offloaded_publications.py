@@ -267,6 +267,21 @@ def test_a_dump_keeps_the_omissions_of_a_table_whose_publication_it_lacks(site, 
     db.execute(f"DROP DATABASE {name} (FORCE)")
 
 
+@pytest.mark.parametrize("table", [None, "facts"])
+def test_an_omission_follows_a_renamed_column_of_a_replaced_table(db, bucket_store, table):
+    """The default policy publishes the replaced table at once. Otherwise the publication has passed to the new table before the rename."""
+    bucket, location = publish_without_v(db, bucket_store, table)
+    db.execute("ALTER TABLE facts RENAME TO replaced; CREATE TABLE facts (id int, v text) USING iceberg")
+    if table:
+        publish(db, location)
+    db.execute("ALTER TABLE replaced RENAME v TO w")
+    if table:
+        offload(db, bucket, "replaced", HOURLY)
+    publish(db, location)
+    assert columns(db, bucket_store, "replaced") == ["id", "n"]
+    assert columns(db, bucket_store, "facts") == ["id"]
+
+
 def test_a_restored_table_with_its_own_policy_is_published_only_if_it_was(db, bucket_store):
     offload(db, bucket := bucket_store.new_bucket(), more=HOURLY)
     location = f"{bucket}/tables/{db.info.dbname}"

@@ -18,17 +18,23 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._keep_choices() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF OLD.choices <> '{}' AND NOT OLD.is_ended AND (TG_OP = 'DELETE' OR NEW.is_ended)
-       AND coldfront._shares_choices(OLD) THEN
+    IF OLD.choices = '{}' OR OLD.is_ended OR NOT coldfront._shares_choices(OLD) THEN
+        RETURN NULL;
+    ELSIF TG_OP = 'DELETE' OR NEW.is_ended THEN
         INSERT INTO coldfront.kept_choices (schema_name, table_name, relations, choices, state)
         VALUES (OLD.schema_name, OLD.table_name,
                 OLD.relations || coldfront._defining_relation(OLD) || coldfront._published_relation(OLD)::oid,
                 OLD.choices, jsonb_build_object('definition', OLD.state -> 'definition'));
+    -- Another table has taken the name. Only the former definition can follow the columns of the replaced one.
+    ELSIF coldfront._defining_relation(NEW) IS DISTINCT FROM coldfront._defining_relation(OLD) THEN
+        INSERT INTO coldfront.kept_choices (schema_name, relations, choices, state)
+        SELECT OLD.schema_name, ARRAY[c.oid], OLD.choices, jsonb_build_object('definition', OLD.state -> 'definition')
+          FROM pg_class AS c WHERE c.oid = coldfront._defining_relation(OLD);
     END IF;
     RETURN NULL;
 END
 $$;
-CREATE OR REPLACE TRIGGER keep_choices AFTER UPDATE OF is_ended OR DELETE ON coldfront.publish_table
+CREATE OR REPLACE TRIGGER keep_choices AFTER UPDATE OF is_ended, state OR DELETE ON coldfront.publish_table
     FOR EACH ROW EXECUTE FUNCTION coldfront._keep_choices();
 ALTER TABLE coldfront.publish_table ENABLE ALWAYS TRIGGER keep_choices;
 
