@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from dataclasses import dataclass
 
@@ -158,6 +159,12 @@ class Dataset:
                 self.owner.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON {name} TO {USER}")
             if name == heap or self.dice.random() < 0.5:
                 self.admin.execute(f"ANALYZE {name}")
+        if "COLDFRONT_TEST_EAGER_COLUMNS" in os.environ and (not table.is_cold or storage == "rows"):
+            # The engine caches only all-visible pages, in groups of four. Rows that are rolled back add empty ones.
+            with self.owner.transaction(force_rollback=True):
+                is_hot = "ts >= '2025-01-01'" if table.is_cold else "true"
+                self.owner.execute(f"INSERT INTO {cold} SELECT h.* FROM {heap} AS h, generate_series(1, 1000) WHERE {is_hot} LIMIT 1000")
+            self.admin.execute(f"VACUUM (TRUNCATE false) {cold}")
 
     def load_decoupled(self, table: Table, heap: str, cold: str, path: str) -> None:
         has_many_files = table in LARGE_TABLES and self.number % 7 == 1

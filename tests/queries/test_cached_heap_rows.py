@@ -194,7 +194,10 @@ def test_a_standby_notices_changes(site, db):
 
 
 def test_an_erasure_empties_the_cache(site, db):
-    assert cached_pages(db) > 800
     change(db, "DELETE FROM {t} WHERE id = 5")
-    db.execute("CALL coldfront.erase_deleted_rows('t')")
-    assert metrics.total(metrics.scrape(site.pg), "engine_column_cache_bytes") == 0
+    db.execute(f"CALL coldfront.publish('{site.dir}/published', tables => '{{heap}}')")
+    for table in "t", "heap":
+        assert cached_pages(db) > 800
+        db.execute(f"CALL coldfront.erase_deleted_rows('{table}')")
+        assert metrics.total(metrics.scrape(site.pg), "engine_column_cache_bytes") == 0
+        vacuum(db)

@@ -42,7 +42,7 @@ LINES = "SELECT count(DISTINCT g), count(*), sum(tiny), sum(short), sum(long), s
 
 @pytest.fixture(scope="module")
 def bare():
-    with Bare(SCRATCH / f"report-kinds-{os.getpid()}", fsync="off", jit="off") as bare, bare.connect() as db:
+    with Bare(SCRATCH / f"report-kinds-{os.getpid()}", fsync="off", jit="off", autovacuum="off") as bare, bare.connect() as db:
         db.execute("".join(f"CREATE SCHEMA {name};" for name in ("heap", *LAYOUTS)) + "CREATE TYPE mood AS ENUM ('sad', 'glad')")
         db.execute(f"""
             CREATE TABLE heap.t ({COLUMNS}); CREATE TABLE decoupled.t ({COLUMNS}) USING iceberg; CREATE TABLE by_rows.t ({COLUMNS});

@@ -18,7 +18,7 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use messages::*;
 
 /// Version in the hello; the engine refuses any other.
-pub const PROTOCOL_VERSION: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = 2;
 /// Largest `length` either end accepts, in bytes.
 pub const FRAME_MAX_BYTES: usize = 256 * 1024 * 1024;
 /// The size at which a sender closes an Arrow batch. A larger row is sent as a batch of its own.

@@ -166,12 +166,19 @@ fn partial_files(target: &Target<'_>, head: &Loaded) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Has the engines of this server and of its standbys discard what they have derived from the table's files.
-pub async fn empty_caches(connection: &mut PgConnection, target: &Target<'_>) -> Result<()> {
-    let head = run::load_owned(connection, &target.work).await?;
+/// Has the engines of this server and of its standbys discard what they have derived from the table's files. They cache the
+/// pages of heaps too, so that is also necessary for a table without a target.
+pub async fn empty_caches(connection: &mut PgConnection, name: &str, targets: &[Target<'_>]) -> Result<()> {
     let query = "SELECT coldfront._upkeep(jsonb_build_object('task', 'erase', 'uuid', $1::text)), coldfront._log_erasure($1, $2)";
-    let erase = sqlx::query(query).bind(head.metadata.uuid().to_string()).bind(head.metadata.location());
-    erase.execute(&mut *connection).await.during(format!("emptying the caches of {}", target.name))?;
+    let mut tables = Vec::from_iter(targets.is_empty().then(|| (Uuid::nil(), String::new())));
+    for target in targets {
+        let head = run::load_owned(connection, &target.work).await?;
+        tables.push((head.metadata.uuid(), head.metadata.location().to_owned()));
+    }
+    for (uuid, location) in tables {
+        let erase = sqlx::query(query).bind(uuid.to_string()).bind(location);
+        erase.execute(&mut *connection).await.during(format!("emptying the caches of {name}"))?;
+    }
     Ok(())
 }
 

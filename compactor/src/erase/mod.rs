@@ -131,9 +131,7 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
     // The state of a publication has the bounds of its files, and is among the heaps. A location that fails stops no other step.
     let published = published::purge(connection, table, settings).await;
     heaps::rewrite(connection, table, &targets, settings).await?;
-    for target in &targets {
-        files::empty_caches(connection, target).await?;
-    }
+    files::empty_caches(connection, name, &targets).await?;
     record::finish(connection).await?;
     let mut patience = Patience::new(false);
     for target in &targets {

@@ -283,11 +283,14 @@ impl Session {
 
     /// Frees inputs that would otherwise keep their memory until the transaction ends, without waiting and without failing.
     pub fn close_inputs(&mut self, inputs: &[u64]) {
-        if self.txn.used
-            && let Some(connection) = &mut self.connection
-        {
-            connection.post_json(Kind::CloseInputs, &inputs);
-        }
+        // A socket takes a frame of this many numbers either whole or not at all.
+        const PER_FRAME: usize = 128;
+        let Some(connection) = self.connection.as_mut().filter(|_| self.txn.used) else { return };
+        let closed = &mut self.txn.closed_inputs;
+        closed.extend(inputs);
+        let sent =
+            closed.chunks(PER_FRAME).take_while(|some| connection.offer(Kind::CloseInputs, some)).flatten().count();
+        closed.drain(..sent);
     }
 
     /// Resets the transaction state, and tells the engine the outcome if it holds a part of the transaction. Cannot fail.

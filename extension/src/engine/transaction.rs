@@ -81,6 +81,8 @@ pub struct Transaction {
     drains: Vec<Drain>,
     /// Snapshots whose executor has ended.
     pub(super) released: Vec<u64>,
+    /// Inputs that the engine has yet to be told to free.
+    pub(super) closed_inputs: Vec<u64>,
 }
 
 impl Transaction {

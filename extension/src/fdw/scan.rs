@@ -283,6 +283,7 @@ impl ForeignScan {
     /// Ends the current scan, so that the next row starts a new one.
     fn rewind(&mut self) {
         self.node.stream.close();
+        self.node.release_inputs();
         self.is_started = false;
         self.whole_files.reset();
         if let RescanCache::Filled(rows) = &mut self.cache {

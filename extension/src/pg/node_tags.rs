@@ -102,6 +102,7 @@ tagged! {
     LimitState: T_LimitState,
     List: T_List,
     MergeAction: T_MergeAction,
+    Gather: T_Gather,
     MergeAppend: T_MergeAppend,
     MergeAppendState: T_MergeAppendState,
     MergeJoin: T_MergeJoin,

@@ -87,11 +87,10 @@ impl ScanNode {
         self.inputs.borrow_mut().push(input);
     }
 
-    /// Lets the engine free the scan's own inputs. Its stream must be closed.
+    /// Lets the engine free the scan's own inputs. Its stream must be closed, but parallel workers may still be reading it.
     pub fn release_inputs(&mut self) {
-        let inputs = self.inputs.take();
-        if !inputs.is_empty() {
-            session::try_with(|s| s.close_inputs(&inputs));
+        if !self.inputs.get_mut().is_empty() && !self.stream.is_lent() {
+            session::try_with(|s| s.close_inputs(&self.inputs.take()));
         }
     }
 

@@ -185,6 +185,10 @@ impl Stream {
         self.id.is_some()
     }
 
+    pub fn is_lent(&self) -> bool {
+        self.lent.is_some()
+    }
+
     /// Discards the remaining rows. Cannot fail.
     pub fn close(&mut self) {
         if let Some(id) = self.id.take() {

@@ -199,6 +199,12 @@ impl Connection {
         self.post(kind, &json)
     }
 
+    /// Sends a short frame without a response, unless the socket is full or an error has interrupted a request.
+    pub fn offer<T: serde::Serialize>(&mut self, kind: Kind, payload: &T) -> bool {
+        let (seq, json) = (self.take_seq(), serde_json::to_vec(payload).unwrap_or_default());
+        self.in_flight.is_none() && self.socket.offer(&frame::encode(kind, seq, &[&json]))
+    }
+
     /// Whether the connection is still synchronized with the engine's protocol state.
     pub fn is_healthy(&self) -> bool {
         self.socket.is_healthy()

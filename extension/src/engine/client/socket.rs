@@ -92,6 +92,18 @@ impl Socket {
         self.healthy
     }
 
+    /// Like [`Self::try_send`], for bytes that can wait. A full socket stays healthy if it has taken none of them.
+    pub fn offer(&mut self, bytes: &[u8]) -> bool {
+        if !self.healthy {
+            return false;
+        }
+        match self.stream.get_ref().write(bytes) {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return false,
+            written => self.healthy = written.is_ok_and(|count| count == bytes.len()),
+        }
+        self.healthy
+    }
+
     /// Receives the next frame. Under [`Interrupts::Serve`], an interrupt cancels request `seq` and is raised.
     pub fn receive(&mut self, mode: Interrupts, seq: u32) -> Result<Frame> {
         let mut head = [0; frame::HEAD_BYTES];

@@ -26,11 +26,12 @@ use crate::{
 
 // The unit of these prices is the time in which a page is read and its rows are sent.
 const REQUEST_PRICE: f64 = 200.0;
-const CACHED_PAGE_PRICE: f64 = 1.0 / 6.0;
+const CACHED_PAGE_PRICE: f64 = 1.0 / 12.0;
 const HEADER_PRICE: f64 = 1.0 / 5.0;
-const INDEXED_ROW_PRICE: f64 = 1.0 / 4.0;
-/// Parallel workers finish sooner, although they take more processor time.
-const PARALLEL_PAGE_PRICE: f64 = 1.0 / 2.0;
+/// Sending a row that an index has found takes as long as sending this many rows of a page.
+const ROWS_PER_INDEXED_ROW: f64 = 8.0;
+/// The estimate of an index can be far too high, so at most this part of the table is read in its place, besides the newest pages.
+const READ_FOR_INDEX_MAX: f64 = 1.0 / 8.0;
 /// A statement only reads the ranges for the cache if its own plan costs this much for each of their pages. Otherwise, that
 /// could take longer than it saves before the pages change.
 const FILLING_PRICE_MIN: f64 = 1.0 / 4.0;
@@ -63,12 +64,13 @@ fn parts_of<'a>(plan: Tree<'a, pg_sys::PlanState>, parts: &mut Vec<Part<'a>>) ->
 
 impl Part<'_> {
     fn price_of_plan(&self) -> f64 {
-        let (plan, blocks) = (self.copy.scan.node.plan_state().plan(), f64::from(self.blocks));
-        match self.copy.scan.is_sequential() {
-            true if plan.parallel_aware() => blocks * PARALLEL_PAGE_PRICE,
-            true => blocks,
-            false => plan.plan_rows() * INDEXED_ROW_PRICE,
+        let (scan, blocks) = (self.copy.scan, f64::from(self.blocks));
+        if scan.is_sequential() {
+            return blocks;
         }
+        let class = scan.table().class();
+        let rows_per_page = (f64::from(class.reltuples) / f64::from(class.relpages.max(1))).max(1.0);
+        (scan.node.plan_state().plan().plan_rows() * ROWS_PER_INDEXED_ROW / rows_per_page).min(blocks)
     }
 
     /// Returns `None` if the sent values can change while the pages stay the same. The label of an enum can, and so can the
@@ -139,7 +141,14 @@ impl<'a> Remainder<'a> {
         let tables = Vec::from_iter(parts.iter().map(|part| part.describe(targets, may_read).unwrap_or_default()));
         let visible: f64 = tables.iter().flat_map(|table| &table.ranges).map(|range| f64::from(range.blocks)).sum();
         // The plan is faster if more pages than these have to be read.
-        let read_max = spare / (1.0 - CACHED_PAGE_PRICE) - (blocks - visible);
+        let mut read_max = spare / (1.0 - CACHED_PAGE_PRICE);
+        if let Some(gather) = plan.plan().downcast::<pg_sys::Gather>() {
+            read_max = read_max.min(planned / f64::from(gather.num_workers() + 1));
+        }
+        if !*IS_FORCED && parts.iter().any(|part| !part.copy.scan.is_sequential()) {
+            read_max = read_max.min(blocks * READ_FOR_INDEX_MAX + f64::from(2 * RANGE_BLOCKS));
+        }
+        read_max -= blocks - visible;
         if visible == 0.0 || read_max < 0.0 {
             return Ok(None);
         }

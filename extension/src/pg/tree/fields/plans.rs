@@ -66,6 +66,10 @@ accessors! {
         functions: List<'a, pg_sys::RangeTblFunction>,
     }
 
+    Gather {
+        num_workers: i32,
+    }
+
     HashJoin {
         hashclauses: List<'a, pg_sys::OpExpr>,
     }
