@@ -12,6 +12,7 @@ import recovery
 from bare import Bare
 from conftest import SCRATCH
 from probe import engine_of
+from published import new_directory
 from stack import free_port
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
@@ -195,7 +196,7 @@ def test_a_standby_notices_changes(site, db):
 
 def test_an_erasure_empties_the_cache(site, db):
     change(db, "DELETE FROM {t} WHERE id = 5")
-    db.execute(f"CALL coldfront.publish('{site.dir}/published', tables => '{{heap}}')")
+    db.execute(f"CALL coldfront.publish('{new_directory(site, 'lake')}', tables => '{{heap}}')")
     for table in "t", "heap":
         assert cached_pages(db) > 800
         db.execute(f"CALL coldfront.erase_deleted_rows('{table}')")
