@@ -116,7 +116,7 @@ def troubled(bare, db):
     """Gives the server a problem, and the tables of two owners the same three. Yields a superuser's session."""
     with bare.connect() as admin:
         admin.execute("CREATE ROLE neighbor LOGIN; CREATE SCHEMA neighbor AUTHORIZATION neighbor; CREATE ROLE lacking")
-        admin.execute("GRANT SELECT ON coldfront.storage_secret TO lacking")
+        admin.execute("GRANT SELECT ON coldfront.storage_secret TO lacking; GRANT USAGE ON SCHEMA public TO app, neighbor")
         admin.execute("CREATE FUNCTION public.closed(int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN 1; END'")
         for role in "app", "neighbor":
             with bare.connect(user=role) as owner:
@@ -128,7 +128,8 @@ def troubled(bare, db):
         admin.execute("REVOKE EXECUTE ON FUNCTION public.closed FROM PUBLIC")
         yield admin
         admin.execute("DROP TABLE app.t, neighbor.t")
-        admin.execute("DROP FUNCTION public.closed; DROP OWNED BY lacking; DROP SCHEMA neighbor; DROP ROLE neighbor, lacking")
+        admin.execute("DROP FUNCTION public.closed; DROP OWNED BY lacking, neighbor; DROP ROLE neighbor, lacking")
+        admin.execute("REVOKE USAGE ON SCHEMA public FROM app")
 
 
 def findings(db) -> list[tuple]:

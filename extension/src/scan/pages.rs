@@ -57,9 +57,9 @@ impl<'a> PlainScan<'a> {
             let is_real = real_tables::is_real(table);
             let (is_plain, advance) = match node.as_ptr().cast::<TableScanNode>() {
                 own if is_table_scan => ((*own).is_plain, (*own).advance),
-                // Only a parallel scan of a real table stops at the end of its heap part.
+                // PostgreSQL's indexes have only the heap part of a real table, and a parallel scan stops at its end.
                 _ => (
-                    is_plain_heap(table) || (is_real && is_sequential && plan.parallel_aware()),
+                    is_plain_heap(table) || (is_real && (!is_sequential || plan.parallel_aware())),
                     is_sequential.then_some(advance_sequential as Advance),
                 ),
             };
