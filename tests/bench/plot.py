@@ -22,7 +22,7 @@ def draw(measured: dict, title: str) -> str:
     """Bars on a logarithmic scale that begin at DuckDB's time."""
     queries = measured["queries"]
     ratios = {name: [query[name] / query["duckdb"] for query in queries] for name in ("heap", "ours")}
-    low, high = 0.25, max(4.0, *(max(values) for values in ratios.values()))
+    low, high = 0.125, max(4.0, *(max(values) for values in ratios.values()))
     scale = (HEIGHT - TOP - BOTTOM) / math.log(high / low)
     step = (WIDTH - LEFT - 10) / len(queries)
 
@@ -33,7 +33,7 @@ def draw(measured: dict, title: str) -> str:
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" font-family="sans-serif" font-size="11">',
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="white"/><text x="{LEFT}" y="16" font-size="13">{escape(title)}</text>',
     ]
-    for tick in (0.5, 1, 2, 5, 10, 20, 50, 100, 200):
+    for tick in (0.25, 0.5, 1, 2, 5, 10, 20, 50, 100, 200):
         if tick < high:
             line = "#444" if tick == 1 else "#ddd"
             out.append(f'<line x1="{LEFT}" x2="{WIDTH - 10}" y1="{y(tick):.1f}" y2="{y(tick):.1f}" stroke="{line}"/>')

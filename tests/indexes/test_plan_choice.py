@@ -44,6 +44,11 @@ def test_a_report_uses_an_index_only_for_a_short_period(shop, form):
 
 
 @pytest.mark.parametrize("form", FORMS)
+def test_a_report_on_one_device_uses_its_index(shop, form):
+    assert shop.compare(form, "SELECT date_trunc('week', ts), sum(v) FROM events WHERE device = 7 GROUP BY 1 ORDER BY 1").queries == 0
+
+
+@pytest.mark.parametrize("form", FORMS)
 def test_a_correlated_subquery_uses_an_index_only_for_few_outer_rows(shop, form):
     query = REPORT + " AND v < (SELECT avg(v) FROM events AS peers WHERE peers.device = events.device)"
     assert shop.compare(form, query.format("2020-01-05 00:10")).queries == 0
