@@ -187,7 +187,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "_untier_step(regclass,bigint,timestamp with time zone,boolean)", "drain(regclass)", "prewarm(regclass)", "archive_status()",
         "_read_tiering_progress()", "_time_remaining(name,name)", "_read_stat_relations()", "_index_reports(interval)", "forget_tiering(regclass)",
         "fill_columns(regclass)", "table_status(interval)", "advise(interval,text)", "_advise_tables(interval,bigint)", "_advise_table(regclass,interval,bigint)",
-        "_advise_offloading(bigint)", "_bucket_bytes(regclass,text)", "_read_offload_status()", "_read_published_tables()", "check(interval)",
+        "_advise_offloading(bigint)", "_bucket_bytes(regclass,text)", "_read_offload_status()", "_read_published_tables()", '"check"(interval)',
         "publish(text,regclass[],interval,jsonb,boolean,boolean,boolean,boolean)", "unpublish(text,text[],boolean)",
     ]  # fmt: skip
     as_caller += ["_shown_relam(oid,oid)", "_shown_reloptions(oid,text[])", "_shown_reltuples(oid,real)"]

@@ -162,7 +162,7 @@ def test_omitted_arguments_keep_their_values(keyed_site, bucket_store):
 
     def policy_after(arguments, target=bucket):
         db.execute(f"CALL coldfront.offload(%s{arguments and ', ' + arguments})", [target])
-        return db.execute("SELECT older_than::text, min_bytes FROM coldfront._offload_policy('facts')").fetchone()
+        return db.execute("SELECT older_than::text, min_bytes FROM coldfront._offload_policy('facts'::regclass)").fetchone()
 
     with keyed_site.connect() as db:
         create_files(db, "facts")

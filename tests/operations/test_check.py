@@ -7,7 +7,6 @@ import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-import psycopg
 import pytest
 from archive import Archiver, content, cutoff, make
 from compact import Compactor
@@ -331,11 +330,14 @@ def test_a_clock_that_went_back(setup: Setup) -> None:
 
 
 def test_who_may_ask(setup: Setup) -> None:
-    """Administrators see what superusers do, others nothing."""
+    """Administrators see what superusers do, and a role without tables nothing."""
     setup.run("CREATE ROLE watcher LOGIN IN ROLE coldfront_admin", "CREATE ROLE stranger LOGIN")
-    assert setup.findings(user="watcher") == []
-    with pytest.raises(psycopg.errors.InsufficientPrivilege):
-        setup.findings(user="stranger")
+    setup.run("GRANT SELECT ON coldfront.storage_secret TO stranger")
+    try:
+        assert setup.findings(user="watcher") == setup.findings() != []
+        assert setup.findings(user="stranger") == []
+    finally:
+        setup.run("DROP OWNED BY stranger")
 
 
 def test_what_grant_maintenance_gives_is_enough(setup: Setup) -> None:

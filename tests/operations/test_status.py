@@ -116,7 +116,7 @@ def troubled(bare, db):
     """Gives the server a problem, and the tables of two owners the same three. Yields a superuser's session."""
     with bare.connect() as admin:
         admin.execute("CREATE ROLE neighbor LOGIN; CREATE SCHEMA neighbor AUTHORIZATION neighbor; CREATE ROLE lacking")
-        admin.execute("GRANT SELECT ON coldfront.storage_secret TO lacking; GRANT USAGE ON SCHEMA public TO app, neighbor")
+        admin.execute("GRANT SELECT ON coldfront.storage_secret TO lacking; ALTER ROLE neighbor SET search_path = neighbor")
         admin.execute("CREATE FUNCTION public.closed(int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN 1; END'")
         for role in "app", "neighbor":
             with bare.connect(user=role) as owner:
@@ -129,7 +129,6 @@ def troubled(bare, db):
         yield admin
         admin.execute("DROP TABLE app.t, neighbor.t")
         admin.execute("DROP FUNCTION public.closed; DROP OWNED BY lacking, neighbor; DROP ROLE neighbor, lacking")
-        admin.execute("REVOKE USAGE ON SCHEMA public FROM app")
 
 
 def findings(db) -> list[tuple]:
@@ -159,6 +158,7 @@ def test_a_trigger_does_not_get_the_findings_of_an_administrator_who_deletes(db,
                   CREATE TRIGGER look BEFORE DELETE ON child FOR EACH ROW EXECUTE FUNCTION look()""")
     troubled.execute("DELETE FROM app.parent")
     assert db.execute("TABLE seen").fetchall() == [(None,)]
+    troubled.execute("DROP TABLE app.child, app.parent, app.seen")
 
 
 def test_a_role_with_its_own_grant_checks_everything(bare, troubled):

@@ -139,7 +139,7 @@ def test_only_the_matching_hot_rows_are_sent(db, readings, settings):
     db.execute(f"SET min_parallel_table_scan_size = 0; SET {settings}")
     query = "SELECT percentile_disc(1) WITHIN GROUP (ORDER BY at), count(DISTINCT at) FROM readings WHERE at <= '2100-01-01 00:00:20'"
     assert db.execute(query).fetchone() == (datetime(2100, 1, 1, 0, 0, 20), 10020)
-    expected = "Gather" if "parallel" in settings else "Index"
+    expected = "Gather(?s:.*)Seq Scan" if "parallel" in settings else "Index"
     assert re.search(rf"InitPlan.*\n +-> +{expected}.*actual time=\S+ rows=20\b", plan(db, query)), plan(db, query)
 
 
@@ -168,10 +168,11 @@ def test_a_plan_follows_the_definition_of_a_function_in_from(db):
 
 
 def test_time_buckets_of_hot_rows_are_hashed_by_workers(db, readings):
-    db.execute("SET min_parallel_table_scan_size = 0; SET parallel_setup_cost = 0; SET work_mem = '256kB'")
+    db.execute("SET min_parallel_table_scan_size = 0; SET parallel_setup_cost = 0; SET work_mem = '256kB'; SET enable_indexscan = off")
+    db.execute("SET enable_bitmapscan = off")
     query = f"SELECT date_trunc('day', at), count(*) FROM readings WHERE {FEW_HOT_ROWS} GROUP BY 1 ORDER BY 1"
     assert db.execute(query).fetchall() == [(datetime(2020, 1, 1), 10000), (datetime(2100, 1, 1), 9000)]
-    assert "Partial HashAggregate" in plan(db, query)
+    assert "Partial HashAggregate" in plan(db, query), plan(db, query)
 
 
 def test_exists_with_a_limit_remains_a_join(db, readings):
