@@ -96,7 +96,6 @@ class Round:
             *[f"SELECT id, s, n, half::text, since::text, {', '.join(self.texts)} FROM @ WHERE {self.condition()}"] * 4,
             f"SELECT id, (n / 2.0)::text, age(at, '2020-01-31 23:30Z')::text FROM @ WHERE {self.condition()}",
             f"SELECT left({text}, 2), count(*), max(date_trunc('day', at)) FROM @ GROUP BY 1",
-            "SELECT n, count(DISTINCT id) FROM @ GROUP BY n",
             "TABLE @_monthly",
         ])  # fmt: skip
 
@@ -233,12 +232,21 @@ class Round:
         assert self.may_end_snapshot or not has_failed, "the commit has failed with 40001"
         assert has_failed or not self.must_not_commit, "a transaction that has missed a duplicate key has committed"
 
+    def report_on_cached_pages(self) -> None:
+        """The engine caches only all-visible pages, in groups of four. Rows that are rolled back add empty ones."""
+        with self.main.transaction(force_rollback=True):
+            self.main.execute(f"INSERT INTO {self.t} (id, s, ts) SELECT i, 'pad' || i, '2100-01-01' FROM generate_series(1000, 1999) AS i")
+        self.main.execute(f"VACUUM (TRUNCATE false) {self.t}")
+        wait_for_replay(self.main, self.standby)
+        for db in self.main, self.remote:
+            db.execute("SET coldfront.force_plan = engine")
+            for _ in range(3):
+                self.compare(db, "SELECT n, count(DISTINCT id) FROM @ GROUP BY n")
+            db.execute("RESET coldfront.force_plan")
+
     def on_the_standby(self) -> None:
         if self.form == "rows" and "COLDFRONT_TEST_EAGER_COLUMNS" in os.environ:
-            # The engine caches only all-visible pages, in groups of four. Rows that are rolled back add empty ones.
-            with self.main.transaction(force_rollback=True):
-                self.main.execute(f"INSERT INTO {self.t} (id, s, ts) SELECT i, 'pad' || i, '2100-01-01' FROM generate_series(1000, 1999) AS i")
-            self.main.execute(f"VACUUM (TRUNCATE false) {self.t}")
+            self.report_on_cached_pages()
         wait_for_replay(self.main, self.standby)
         for _ in range(20):
             self.compare(self.remote, self.query())
