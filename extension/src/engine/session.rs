@@ -299,9 +299,6 @@ impl Session {
         if self.txn.used || self.connection.as_ref().is_some_and(Connection::is_claimed) {
             self.end_engine_transaction();
         }
-        if !self.txn.is_touched() {
-            return;
-        }
         if self.txn.prepared {
             self.settle(committed);
         }

@@ -86,20 +86,6 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Whether anything has to be undone or forgotten at its end; false for transactions without cold relations.
-    pub fn is_touched(&self) -> bool {
-        let is_clean =
-            self.locked.is_empty() && self.rows_locked.is_empty() && self.dirty.is_empty() && self.unseen.is_empty();
-        self.used
-            || self.prepared
-            || !self.delta_writes.is_empty()
-            || !self.drains.is_empty()
-            || self.is_doomed
-            || !is_clean
-            || !self.heads.is_empty()
-            || !self.versions.is_empty()
-    }
-
     /// Counts what a statement wrote to a delta.
     pub fn add_delta_write(&mut self, delta: pg_sys::Oid, written: Amount) {
         match self.delta_writes.iter_mut().find(|(known, _)| *known == delta) {
