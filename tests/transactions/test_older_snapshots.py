@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from bare import Bare
 from conftest import SCRATCH
 from pairs import FORMS, Pair, outcome
 from probe import Running, fails, waits_for
+from stack import REPO
 
 pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
@@ -226,5 +226,5 @@ def test_a_saved_ctid_after_the_end_of_tiering(bare, db, form):
 def test_a_key_check_of_an_earlier_transaction_does_not_count_as_a_read():
     """In this round, a transaction only checks keys, and the next one of its session reads the table after a renaming of columns."""
     arguments = "--statements 0 --seed 9 --first-round 1 --kind rows --sessions 256".split()
-    run = subprocess.run([sys.executable, Path(__file__).parents[1] / "fuzz/fuzz.py", *arguments], capture_output=True, text=True, timeout=600)
+    run = subprocess.run([sys.executable, REPO / "tests/fuzz/fuzz.py", *arguments], capture_output=True, text=True, timeout=600)
     assert run.returncode == 0, run.stdout + run.stderr
