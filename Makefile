@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 .PHONY: help deps build install up down status reset psql demo lint unit test test-long test-external torture
 .PHONY: twin twin-once twin-canaries twin-background fuzz model bench reference site package advisories
-.PHONY: qualify qualify-report qualify-save release release-data
+.PHONY: qualify qualify-report qualify-save qualify-keep release release-data
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys rows indexes rollups idle scale publish,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter sessions,$(WHAT)),many_sessions.py,$(if $(filter everyday application shapes plans searches migrations dashboards,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all)))))
@@ -100,12 +100,14 @@ package: install ## build packages in .local/package; VERSION=18|17|16 FORMATS= 
 	@ops/package/package.sh $(VERSION)
 advisories: ## check the crates against the current security advisories
 	@ops/release/advisories.sh
-qualify: ## run all suites for a release; ONLY= MINUTES=; then qualify-report, qualify-save
+qualify: ## run all suites; ONLY= MINUTES=; also qualify-report, qualify-save, qualify-keep
 	@exec python3 -m ops.qualify $(if $(ONLY),--only '$(ONLY)') $(if $(MINUTES),--minutes '$(MINUTES)')
 qualify-report:
 	@python3 -m ops.qualify --report
 qualify-save:
 	@python3 -m ops.qualify --save
+qualify-keep:
+	@python3 -m ops.qualify --keep '$(AFFECTED)'
 release: ## write the packages and a tag for a qualified commit; it ends with release-data
 	@ops/release/release.sh
 release-data: install

@@ -1,4 +1,4 @@
-"""Runs the qualification, prints its report, or saves its results. CONTRIBUTING.md describes all three."""
+"""Runs the qualification, prints its report, or saves or keeps its results. CONTRIBUTING.md describes all four."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from . import checkout, plan, records, saved
 from .report import Report
 from .run import Run
 from .runner import Refusal, Runner, say
+from .sources import Sources
 
 
 def check_plan() -> None:
@@ -40,18 +41,30 @@ def qualify(patterns: list[str], minutes: float | None) -> bool:
     return is_good
 
 
+def keep(affected: list[str]) -> None:
+    if not affected:
+        raise Refusal("name the runs that the change can affect in AFFECTED=; the results of all others are kept")
+    sources, repeated = Sources(), select(affected)
+    kept = [run.name for run in plan.RUNS if run not in repeated and records.keep(run, sources.key(run))]
+    say(f"kept the results of {len(kept)} runs: {' '.join(kept)}")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="qualify", description=__doc__)
     parser.add_argument("--only", default="", help="patterns for the names of runs, separated by spaces or commas")
     parser.add_argument("--minutes", type=float, help="start no run that is expected to end later than this")
     parser.add_argument("--report", action="store_true", help="print the report, and fail unless the sources are qualified")
     parser.add_argument("--save", action="store_true", help="write the results to the repository, for other machines")
+    parser.add_argument("--keep", metavar="AFFECTED", help="keep the results on older sources, except for the runs with these patterns")
     options = parser.parse_args()
     try:
         check_plan()
         saved.load()
         if options.save:
             say(f"saved {saved.save()} attempts; commit {saved.FILE.relative_to(checkout.ROOT)}")
+            return 0
+        if options.keep is not None:
+            keep(options.keep.replace(",", " ").split())
             return 0
         if not options.report:
             return 0 if qualify(options.only.replace(",", " ").split(), options.minutes) else 1

@@ -122,5 +122,5 @@ LIMITS = [
 # These targets build, start or publish something. The topic `repository` tests demo, reference and site.
 NOT_TESTS = {
     "help", "deps", "build", "install", "package", "up", "down", "status", "reset", "psql", "demo", "reference", "site",
-    "qualify", "qualify-report", "qualify-save", "release", "release-data",
+    "qualify", "qualify-report", "qualify-save", "qualify-keep", "release", "release-data",
 }  # fmt: skip

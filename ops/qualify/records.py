@@ -9,7 +9,7 @@ import json
 import os
 import tempfile
 import time
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from . import checkout
@@ -39,6 +39,8 @@ class Record:
     seconds: float = 0
     # The number of tests that tests/lib/run.py repeated after a timeout.
     repeated: int = 0
+    # The attempt ran on the sources of `commit`, and its result was then kept for those of its key.
+    is_kept: bool = False
 
     @property
     def key(self) -> Key:
@@ -85,13 +87,29 @@ def home() -> Path:
     return Path(checkout.setting("$CACHE")) / "qualification" / checkout.version()
 
 
-def begin(run: Run, key: Key, seed: int | None, build: str) -> Record:
+def new_directory(run: Run) -> Path:
     (home() / run.name).mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix=time.strftime("%m%d-%H%M-", time.gmtime()), dir=home() / run.name))
     directory.chmod(0o755)
-    record = Record(directory, run.name, run.arguments, seed, key.product, key.tests, checkout.commit(), build, time.time())
+    return directory
+
+
+def begin(run: Run, key: Key, seed: int | None, build: str) -> Record:
+    record = Record(new_directory(run), run.name, run.arguments, seed, key.product, key.tests, checkout.commit(), build, time.time())
     record.save()
     return record
+
+
+def keep(run: Run, key: Key) -> bool:
+    """Lets the last result of a run hold for other sources, if it has passed with the same arguments. Returns whether it did."""
+    last = next(reversed(finished(run)), None)
+    if not last or last.outcome != PASSED or last.arguments != run.arguments or result(run, key):
+        return False
+    record = replace(last, directory=new_directory(run), product=key.product, tests=key.tests, started=time.time(), is_kept=True)
+    if last.log.exists():
+        record.log.hardlink_to(last.log)
+    record.save()
+    return True
 
 
 def attempts(name: str = "*") -> list[Record]:

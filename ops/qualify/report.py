@@ -50,6 +50,8 @@ class Report:
     def summary(self) -> str:
         spent = duration(sum(record.seconds for record in self.passed.values()))
         text = f"{len(self.passed)} of {len(plan.RUNS)} runs have passed, in {spent}."
+        if kept := sum(record.is_kept for record in self.passed.values()):
+            text += f" Of those, {kept} ran on older sources."
         if not self.is_complete:
             failed = sum(1 for record in self.results.values() if record and record.has_failed)
             left = duration(sum(records.expected_s(run) for run in plan.RUNS if run.name not in self.passed))
@@ -64,6 +66,8 @@ class Report:
         if not record:
             return [*start, "not run", "", f"{duration(records.expected_s(run))} (estimate)", ""]
         outcome = f"**{record.outcome}**" if record.has_failed else record.outcome
+        if record.is_kept:
+            outcome += f" on the older commit {record.commit}"
         if failures := sum(1 for failure in self.failures if failure.run == run.name and failure != record):
             outcome += f"; earlier failures: {failures}"
         if record.repeated:
@@ -79,7 +83,7 @@ class Report:
         return f"It passed with {'changed tests' if passed.product == failure.product else 'a changed product'}."
 
     def markdown(self) -> str:
-        builds = ", ".join(f"`{build}`" for build in sorted({record.build for record in self.passed.values()}))
+        builds = ", ".join(f"`{build}`" for build in sorted({record.build for record in self.passed.values() if not record.is_kept}))
         state = " with uncommitted changes" if checkout.uncommitted() else ""
         parts = [
             f"# Qualification of ColdFront {checkout.version()}",

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from stack import REPO
 
-OWN_RULES = re.findall(r"^(?:qualify|qualify-report|qualify-save|release|release-data):.*\n\t.*\n", (REPO / "Makefile").read_text(), re.MULTILINE)
+OWN_RULES = re.findall(r"^(?:qualify(?:-\w+)?|release|release-data):.*\n\t.*\n", (REPO / "Makefile").read_text(), re.MULTILINE)
 MAKEFILE = """SHELL := /bin/bash
 install:
 \t@ops/dev/build.sh
@@ -29,7 +29,7 @@ PLAN = """from .run import Run
 RUNS = [Run("first", "first SEED={seed}", 10, cleanup="tidy"), Run("second", "second", 1, versions=(17,))]
 LEFT_OUT = {"emulated": "It needs an emulator."}
 LIMITS = ["The runs are small."]
-NOT_TESTS = {"install", "package", "tidy", "qualify", "qualify-report", "qualify-save", "release", "release-data"}
+NOT_TESTS = {"install", "package", "tidy", "qualify", "qualify-report", "qualify-save", "qualify-keep", "release", "release-data"}
 """
 FILES = {
     "Makefile": MAKEFILE + "".join(OWN_RULES),

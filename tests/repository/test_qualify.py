@@ -154,6 +154,24 @@ def test_a_change_voids_only_the_results_that_depend_on_it(clone):
     assert clone.qualify() == []
 
 
+def test_results_are_kept_across_a_small_fix_on_request(clone):
+    clone.qualify()
+    older = clone.attempts("first")[0]["commit"]
+    clone.append("extension/src/lib.rs")
+    clone.commit()
+    assert "name the runs" in clone.make("qualify-keep", fails=True)
+    assert "kept the results of 1 runs: first" in clone.make("qualify-keep", "AFFECTED=second")
+    assert clone.qualify(fails=True, IN_second="false") == ["second"]
+
+    clone.append("extension/src/lib.rs")
+    assert "kept the results of 0 runs" in clone.make("qualify-keep", "AFFECTED=first"), "a failure hides the success before it"
+    clone.make("qualify-keep", "AFFECTED=second")
+    (clone.attempts("second")[-1]["directory"] / "explanation.txt").write_text("The fix was wrong.\n")
+    assert clone.qualify() == ["second"]
+    report = clone.make("qualify-report")
+    assert "Of those, 1 ran on older sources." in report and f"| `make first` | passed on the older commit {older} |" in report
+
+
 def test_a_failure_keeps_its_seed_and_stays_in_the_report(clone):
     assert clone.qualify(fails=True, IN_first="false") == ["first", "second"]
     failed_call = clone.calls()[0]
