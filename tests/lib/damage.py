@@ -29,8 +29,7 @@ def flipped(path: Path, bit: int) -> Iterator[None]:
 
 def forget_files(db: psycopg.Connection, table: str) -> None:
     """Empties the engine's cache and a table's indexes, which is much quicker than a restart."""
-    request = "jsonb_build_object('task', 'erase', 'uuid', table_uuid)"
-    assert db.execute(f"SELECT coldfront._upkeep({request}) FROM coldfront.tiered_views WHERE table_name = %s", [table]).rowcount == 1
+    assert db.execute("SELECT coldfront._erase_caches(table_uuid) FROM coldfront.tiered_views WHERE table_name = %s", [table]).rowcount == 1
 
 
 def kind_of(path: Path) -> str:

@@ -107,6 +107,8 @@ pub enum Kind {
     BlockRanges = 47,
     /// A JSON list of inputs that no query reads any more.
     CloseInputs = 48,
+    /// The JSON UUID of a table. It removes the table's indexes and empties the caches, and needs no lake. Response: `Done`.
+    Erase = 49,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -170,6 +172,7 @@ impl TryFrom<u8> for Kind {
             Rollups,
             BlockRanges,
             CloseInputs,
+            Erase,
             Ready,
             Kind::Error,
             Schema,

@@ -69,8 +69,6 @@ pub enum Upkeep {
     StrayMetadata { uuid: String, metadata: String, excused: HashSet<String> },
     /// Returns the first of these strays that is a commit to the table whose current metadata file is `metadata`, or null.
     FirstCommit { metadata: String, files: Vec<String> },
-    /// Removes a table's indexes, and empties the caches. It needs no lake.
-    Erase { uuid: String },
     /// Returns the files and the directory that `Purge` would remove.
     FilesToPurge { metadata: String },
     /// Returns the files and directories that the metadata file `to` needs, and its predecessor `from` did not.

@@ -169,7 +169,7 @@ fn partial_files(target: &Target<'_>, head: &Loaded) -> Result<Vec<PathBuf>> {
 /// Has the engines of this server and of its standbys discard what they have derived from the table's files. They cache the
 /// pages of heaps too, so that is also necessary for a table without a target.
 pub async fn empty_caches(connection: &mut PgConnection, name: &str, targets: &[Target<'_>]) -> Result<()> {
-    let query = "SELECT coldfront._upkeep(jsonb_build_object('task', 'erase', 'uuid', $1::text)), coldfront._log_erasure($1, $2)";
+    let query = "SELECT coldfront._erase_caches($1), coldfront._log_erasure($1, $2)";
     let mut tables = Vec::from_iter(targets.is_empty().then(|| (Uuid::nil(), String::new())));
     for target in targets {
         let head = run::load_owned(connection, &target.work).await?;

@@ -167,6 +167,7 @@ impl Worker {
             Kind::Stats => handlers::stats(self, frame),
             Kind::Undo => handlers::undo(self, request, frame),
             Kind::Upkeep => handlers::upkeep(self, request, frame),
+            Kind::Erase => handlers::erase(self, frame),
             Kind::Describe => handlers::describe(self, request, frame),
             Kind::Deltas => handlers::report(self, frame),
             other => Err(error::protocol(format!("{other:?} is not a request"))),
@@ -206,7 +207,7 @@ fn kind_label(kind: Kind) -> &'static str {
         Kind::Rollback => "rollback",
         Kind::Stats | Kind::Describe => "stats",
         Kind::Undo => "undo",
-        Kind::Upkeep => "upkeep",
+        Kind::Upkeep | Kind::Erase => "upkeep",
         Kind::Deltas => "deltas",
         _ => "other",
     }

@@ -10,6 +10,9 @@ COMMENT ON PROCEDURE coldfront.erase_deleted_rows IS
 CREATE OR REPLACE FUNCTION coldfront._log_erasure(p_uuid text, p_location text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_log_erasure_wrapper';
 
+CREATE OR REPLACE FUNCTION coldfront._erase_caches(p_uuid text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_erase_caches_wrapper';
+
 -- Has the engines of this server and of its standbys discard the blocks of a dropped table. The cache cannot find those
 -- of one table, so only a purge on request is worth this. Local files never enter the cache on disk.
 CREATE OR REPLACE FUNCTION coldfront._erase_cached_table(p_uuid text) RETURNS void
@@ -17,7 +20,7 @@ CREATE OR REPLACE FUNCTION coldfront._erase_cached_table(p_uuid text) RETURNS vo
 BEGIN
     IF starts_with(coldfront._embedded_warehouse(), '/') IS NOT TRUE
        OR EXISTS (SELECT FROM coldfront.offload_bucket) THEN
-        PERFORM coldfront._upkeep(jsonb_build_object('task', 'erase', 'uuid', p_uuid));
+        PERFORM coldfront._erase_caches(p_uuid);
         PERFORM coldfront._log_erasure(p_uuid, '');
     END IF;
 END

@@ -18,9 +18,7 @@ impl Session {
     /// Runs a request, and returns its response.
     pub fn upkeep(&mut self, request: &Upkeep, interrupts: Interrupts) -> Result<Value> {
         // Without its disk, every file of the warehouse would count as lost or as already removed.
-        if !matches!(request, Upkeep::Erase { .. }) {
-            identity::verify()?;
-        }
+        identity::verify()?;
         // Once a purge has removed the metadata, nothing names the files any more.
         if let Upkeep::Purge { metadata } = request {
             log::removal(&self.files_to_purge(metadata, interrupts)?);

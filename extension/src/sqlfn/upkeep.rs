@@ -17,15 +17,18 @@ fn _upkeep(request: JsonB) -> JsonB {
     let request: Upkeep = serde_json::from_value(request.0)
         .map_err(|error| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid request: {error}")))
         .or_raise();
-    // The engine also caches the pages of heaps.
-    if !matches!(request, Upkeep::Erase { .. }) {
-        lake::require_configured().or_raise();
-    }
+    lake::require_configured().or_raise();
     session::ensure_connected().or_raise();
     if matches!(request, Upkeep::SetOwner { .. }) {
         identity::require().or_raise();
     }
     JsonB(session::with(|s| s.upkeep(&request, Interrupts::Serve)).or_raise())
+}
+
+#[pg_extern]
+fn _erase_caches(uuid: &str) {
+    session::ensure_connected().or_raise();
+    session::with(|s| s.connection()?.call(Kind::Erase, Kind::Done, &uuid, Interrupts::Serve)).or_raise();
 }
 
 #[pg_extern]

@@ -6,10 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coldfront_core::{
-    frame::{self, Kind},
-    upkeep::Upkeep,
-};
+use coldfront_core::frame::{self, Kind};
 use pgrx::pg_sys;
 
 use crate::{
@@ -77,5 +74,5 @@ fn send(uuid: &str) -> Result<()> {
         landmark: None,
     };
     let mut connection = Connection::open(&gucs::engine_socket(), &hello, 0)?;
-    connection.call(Kind::Upkeep, Kind::Done, &Upkeep::Erase { uuid: uuid.to_owned() }, Interrupts::Serve).map(drop)
+    connection.call(Kind::Erase, Kind::Done, &uuid, Interrupts::Serve).map(drop)
 }

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use coldfront_core::frame::{Failure, Frame, Kind, Scope};
 use coldfront_core::ident::TableRef;
-use coldfront_core::sqlstate;
 use coldfront_core::upkeep::{RUN_MARK_PREFIX, Upkeep};
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::commit::foreign_files;
@@ -30,9 +29,6 @@ const DROPS_MAX: usize = 10_000;
 
 pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     let task: Upkeep = parse(frame)?;
-    if let Upkeep::Erase { uuid } = &task {
-        return erase(worker, uuid);
-    }
     let instance = instance(worker)?;
     let lake = instance.catalog().ok_or_else(|| error::protocol("no catalog is configured"))?;
     let files =
@@ -121,7 +117,6 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             Ok(strays::find(&instance, request, files()?, &uuid, &metadata, excused)?)
         }
         Upkeep::FirstCommit { metadata, files: strays } => files()?.first_commit(&metadata, strays).map(Value::from),
-        Upkeep::Erase { .. } => unreachable!("it has been answered without a lake"),
         Upkeep::FilesToPurge { metadata } => files()?.files_to_purge(&metadata).map(Value::from),
         Upkeep::AddedFiles { from, to } => files()?.added_files(from.as_deref(), &to).map(|added| json!(added)),
         Upkeep::ReadMetadata { metadata } => files()?.json(&object_url::resolve(&instance.stores.lake, &metadata)),
@@ -223,19 +218,6 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             .map(|found| found.map(|(metadata, files)| json!({"metadata": metadata, "files": files})).into()),
     };
     super::json(Kind::Done, &response.map_err(|error| error::from_embedded(&error.into()))?)
-}
-
-/// The cache comes first, so that no index can be built from it again once the lake's files are gone.
-fn erase(worker: &Worker, uuid: &str) -> Result<Response, Failure> {
-    let engine = &worker.session.engine;
-    let erased = engine.instances.erase_cache().and_then(|()| Ok(engine.indexes.erase(uuid)?));
-    erased.map_err(|cause| Failure {
-        sqlstate: sqlstate::IO_ERROR.to_owned(),
-        message: format!("could not empty the engine's cache and indexes: {cause:#}"),
-        detail: None,
-        hint: Some("Make sure that the engine can write to its directories, and repeat the call.".to_owned()),
-    })?;
-    super::json(Kind::Done, &Value::Null)
 }
 
 /// PostgreSQL repeats a drop until it has recorded the success. Attempts must not overlap, because a late one could remove a
