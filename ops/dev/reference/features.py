@@ -80,7 +80,7 @@ def cell(db: Connection, kind: str, case: Case, expected: Outcome) -> str:
     if outcome == expected:
         return "Yes"
     if isinstance(outcome, str):
-        return f"No ({outcome})"
+        return "No"
     raise ValueError(f"{case.name}, {kind}: the result is {outcome} instead of {expected}")
 
 
@@ -97,4 +97,7 @@ def blocks(product: Product) -> dict[str, str]:
             if db.execute("SELECT lake_rows >= 10 FROM coldfront.table_size('t')").fetchone() != (True,):
                 raise ValueError(f"{kind}: the old rows are not in Iceberg")
             columns.append([cell(db, kind, case, expected[case.name]) for case in cases])
-    return {"features": pages.table(["Feature", *KINDS], zip(*columns, strict=True))}
+    rows = list(zip(*columns, strict=True))
+    everywhere = "\n".join(f"* {name}" for name, *cells in rows if "No" not in cells)
+    differences = pages.table(["Feature", *KINDS], (row for row in rows if "No" in row))
+    return {"features": f"These work on all kinds of tables:\n\n{everywhere}\n\nThese depend on the kind:\n\n{differences}"}

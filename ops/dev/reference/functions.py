@@ -8,12 +8,12 @@ from psycopg.rows import class_row
 
 from . import layout, pages
 from .product import Product
-from .prose import code_list, markdown
+from .prose import code_list, link
 
 QUERY = """
 SELECT proname AS name, pg_get_function_arguments(oid) AS arguments, pg_get_function_result(oid) AS result, obj_description(oid, 'pg_proc') AS description,
-       ARRAY(SELECT name || ' ' || type::regtype FROM unnest(proargnames, proallargtypes, proargmodes) AS a (name, type, mode)
-              WHERE mode IN ('o', 't')) AS columns
+       coalesce(proargnames[:pronargs], '{}') AS argument_names,
+       ARRAY(SELECT name FROM unnest(proargnames, proargmodes) AS a (name, mode) WHERE mode IN ('o', 't')) AS columns
   FROM pg_proc WHERE pronamespace = 'coldfront'::regnamespace
  -- The main form of a routine comes first: it has a comment, and few arguments, but at least one.
  ORDER BY obj_description(oid, 'pg_proc') IS NULL, pronargs = 0, pronargs, oid
@@ -41,6 +41,7 @@ class Routine:
     # A procedure has none.
     result: str | None
     description: str | None
+    argument_names: list[str]
     columns: list[str]
 
     @property
@@ -51,28 +52,27 @@ class Routine:
         return call if self.result == "void" or self.columns else f"{call} → {shorten(self.result)}"
 
 
-def by_description(forms: list[Routine]) -> list[list[Routine]]:
-    """A form without a comment, such as that for a regclass, joins the last described form with the same final argument, or else the first."""
-    groups: dict[str | None, list[Routine]] = {}
-    for form in forms:
-        alike = [other for other in forms if other.description and other.arguments.split(", ")[-1] == form.arguments.split(", ")[-1]]
-        groups.setdefault(form.description or (alike[-1] if alike else forms[0]).description, []).append(form)
-    return list(groups.values())
+def distinct(forms: list[Routine]) -> list[Routine]:
+    """Omits a form without a comment if it only takes a regclass or other types, which the page says once for all of them."""
+    known = {"p_relation"}.union(*(form.argument_names for form in forms if form.description))
+    return [form for form in forms if form.description or not known.issuperset(form.argument_names)]
 
 
-def rows(forms: list[Routine], links: str) -> list[list[str]]:
-    found = [["<br>".join(f"`{form.signature}`" for form in group), markdown(group[0].description, group[0].name)] for group in by_description(forms)]
+def rows(forms: list[Routine], page: str) -> list[list[str]]:
+    name = forms[0].name
+    found = [[f"`{form.signature}`", layout.description(name, form.description)] for form in forms]
     if forms[0].columns:
-        found[0][1] += f" The columns are {code_list([shorten(column) for column in forms[0].columns])}."
-    found[0][1] += f" {links}"
+        found[0][1] += f" The columns are {code_list(forms[0].columns)}."
+    found[0][0] = link(found[0][0], page)
     return found
 
 
-def synopsis(forms: list[Routine], links: str) -> str:
+def synopsis(forms: list[Routine], page: str) -> str:
     """Opens the section of a routine that has a heading of its own."""
     # Lines may break only between arguments, so the other spaces are hidden from textwrap.
     lines = (textwrap.fill(re.sub("(?<!,) ", "~", form.signature), 100, subsequent_indent="    ").replace("~", " ") for form in forms)
-    return "\n".join(["```text", *lines, "```", "", f"{markdown(forms[0].description, forms[0].name)} {links}"])
+    description = layout.description(forms[0].name, forms[0].description)
+    return "\n".join(["```text", *lines, "```", "", description + (page and f" See [the guide]({page}).")])
 
 
 def blocks(product: Product) -> dict[str, str]:
@@ -82,8 +82,8 @@ def blocks(product: Product) -> dict[str, str]:
     found = {}
     for block, names in layout.groups("functions", (name for name in routines if not name.startswith("_"))).items():
         if len(names) == 1:
-            [(name, links)] = names.items()
-            found[block] = synopsis(routines[name], links)
+            [(name, page)] = names.items()
+            found[block] = synopsis(distinct(routines[name]), page)
         else:
-            found[block] = pages.table(["Function", "Description"], (row for name, links in names.items() for row in rows(routines[name], links)))
+            found[block] = pages.table(["Function", "Description"], (row for name, page in names.items() for row in rows(distinct(routines[name]), page)))
     return found

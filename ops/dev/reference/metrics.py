@@ -19,6 +19,8 @@ SOURCES = [
 ]
 # The engine describes the metrics of the REST client, which has their names.
 REST_CLIENT = "common/lake/src/rest/mod.rs"
+# These groups share the table of another.
+JOINED = {"published": "status", "damaged": "status", "rollup": "delta"}
 
 CONSTANT = re.compile(r"const (\w+): &str =\s*([^;]+);")
 # A value of the type `Described`: a name or a constant, the labels and the help text.
@@ -55,6 +57,7 @@ def blocks(_product: Product) -> dict[str, str]:
     groups: dict[str, list[list[str]]] = {}
     for metric in sorted(metric for path in SOURCES for metric in described_in((ROOT / path).read_text())):
         row = [f"`{metric.name}`", metric.kind, ", ".join(f"`{label}`" for label in metric.labels), metric.help]
-        groups.setdefault(metric.name.split("_")[1], []).append(row)
+        group = metric.name.split("_")[1]
+        groups.setdefault(JOINED.get(group, group), []).append(row)
     headings = ["Metric", "Type", "Labels", "Description"]
     return {f"{group} metrics": table(headings, rows) for group, rows in groups.items()}

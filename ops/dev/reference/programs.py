@@ -6,10 +6,12 @@ import subprocess
 
 from . import pages
 from .product import PROGRAMS, Product
-from .prose import code_list, markdown
+from .prose import markdown, other_values
 
 NAMES = ("archiver", "compactor", "endpoint", "engine")
-BUILT_IN = {"help", "-h, --help", "-V, --version"}
+# The page explains these once for all programs, and once for all commands.
+BUILT_IN = {"help", "-h, --help", "-V, --version", "--config <CONFIG>"}
+COMMON = {"--table <TABLE>", "--all", "--dry-run", "--print-sql"}
 
 
 def usage(program: str, *command: str) -> str:
@@ -30,7 +32,7 @@ def option(term: str, text: str) -> list[str]:
     notes = dict(re.findall(note, text))
     description = markdown(re.sub(note, "", text), term)
     if values := notes.get("possible values"):
-        description += f" The values are {code_list(values.split(', '))}."
+        description += " " + other_values(values.split(", "), description)
     default = markdown(notes["default"], term).removesuffix(".") if "default" in notes else ""
     return [f"`{re.sub(' <.*>', ' …', term)}`", default, description]
 
@@ -42,19 +44,28 @@ def options(described: dict[str, str]) -> str:
     return pages.table(["Option", "Description"], ([term, description] for term, _, description in rows))
 
 
+def synopsis(program: str, command: str, text: str) -> str:
+    """Shows what a command requires, and the common options that it takes."""
+    required = text.partition(f"Usage: coldfront-{program} {command}")[2].splitlines()[0].replace(" [OPTIONS]", "")
+    optional = [f"[{term}]" for term in entries(text, "Options") if term in COMMON and term.split()[0] not in required]
+    return f"`{' '.join([command + required, *optional])}`"
+
+
 def commands(program: str, described: dict[str, str]) -> str:
-    parts = []
+    """Returns a table of the commands, and a section for each that has options of its own."""
+    rows, sections = [], []
     first_with: dict[str, str] = {}
     for command, description in described.items():
         text = usage(program, command)
-        synopsis = text.partition("Usage: ")[2].splitlines()[0]
-        parts += [f"### {program} {command}", f"`{synopsis}`", markdown(description, command)]
-        if own := entries(text, "Arguments", "Options"):
-            first = first_with.setdefault(options(own), command)
-            parts.append(options(own) if first == command else f"The options are those of `{first}`.")
+        rows.append([synopsis(program, command, text), markdown(description, command)])
+        own = {term: help_text for term, help_text in entries(text, "Arguments", "Options").items() if term not in COMMON}
+        if own and (first := first_with.setdefault(options(own), command)) != command:
+            rows[-1][1] += f" The options are those of `{first}`."
+        elif own:
+            sections += [f"### {program} {command}", options(own)]
         if defaults := text.partition("\nDefaults: ")[2]:
-            parts.append("The defaults are " + re.sub(r"(--[a-z-]+(?: '[^']*'| \w+)?)", r"`\1`", " ".join(defaults.split())))
-    return "\n\n".join(parts)
+            sections.append("The defaults are " + re.sub(r"(--[a-z-]+(?: '[^']*'| \w+)?)", r"`\1`", " ".join(defaults.split())))
+    return "\n\n".join([pages.table(["Command", "Description"], rows), *sections])
 
 
 def blocks(_product: Product) -> dict[str, str]:

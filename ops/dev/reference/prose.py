@@ -16,3 +16,12 @@ def markdown(description: str | None, subject: str) -> str:
 def code_list(names: list[str], conjunction: str = "and") -> str:
     *first, last = (f"`{name}`" for name in names)
     return f"{', '.join(first)} {conjunction} {last}" if first else last
+
+
+def link(text: str, page: str) -> str:
+    return f"[{text}]({page})" if page else text
+
+
+def other_values(values: list[str], description: str) -> str:
+    """Lists the values of a setting or an option, unless its description names them all."""
+    return "" if all(f"`{value}`" in description for value in values) else f"The values are {code_list(values)}."

@@ -6,11 +6,11 @@ from psycopg.rows import class_row
 
 from . import layout, pages
 from .product import Product
-from .prose import code_list, markdown
+from .prose import link, other_values
 
 # Unlike the current value, boot_val depends neither on the configuration nor on the machine.
 QUERY = """
-SELECT split_part(name, '.', 2) AS name, boot_val, unit, context, min_val, max_val, enumvals, concat_ws(' ', short_desc, extra_desc) AS description
+SELECT split_part(name, '.', 2) AS name, boot_val, unit, context, enumvals, concat_ws(' ', short_desc, extra_desc) AS description
   FROM pg_settings WHERE starts_with(name, 'coldfront.')
 """
 CONTEXTS = {"user": "User", "superuser": "Superuser", "sighup": "Reload", "postmaster": "Restart"}
@@ -20,7 +20,6 @@ ENGINE_ARGUMENTS = {
     "engine_metrics_listen", "head_refresh_ms", "topology",
 }  # fmt: skip
 LARGER_UNITS = {"ms": (1000, "s"), "s": (60, "min"), "min": (60, "h"), "h": (24, "d"), "MB": (1024, "GB")}
-NO_MAXIMUM = str(2**31 - 1)
 
 
 @dataclass(frozen=True)
@@ -29,8 +28,6 @@ class Setting:
     boot_val: str | None
     unit: str | None
     context: str
-    min_val: str | None
-    max_val: str | None
     enumvals: list[str] | None
     description: str
 
@@ -43,20 +40,14 @@ def with_unit(value: str, unit: str | None) -> str:
     return with_unit(str(int(value) // factor), larger) if factor and int(value) % factor == 0 else value + unit
 
 
-def allowed_values(setting: Setting) -> str:
-    if setting.enumvals:
-        return f"The values are {code_list(setting.enumvals)}."
-    if setting.min_val and setting.max_val and setting.max_val != NO_MAXIMUM:
-        return f"The range is `{with_unit(setting.min_val, setting.unit)}` to `{with_unit(setting.max_val, setting.unit)}`."
-    return ""
-
-
-def row(setting: Setting, is_public: bool, links: str) -> list[str]:
+def row(setting: Setting, is_public: bool, page: str) -> list[str]:
+    description = layout.description(setting.name, setting.description)
+    is_unit_in_name = setting.name.endswith(("_ms", "_mb"))
     return [
-        f"`coldfront.{setting.name}`" + (f" ({setting.unit})" if setting.unit else "") + ("" if is_public else " †"),
+        link(f"`coldfront.{setting.name}`", page) + (f" ({setting.unit})" if setting.unit and not is_unit_in_name else "") + ("" if is_public else " †"),
         f"`{with_unit(setting.boot_val, setting.unit)}`" if setting.boot_val else "Empty",
         "Engine restart" if setting.name in ENGINE_ARGUMENTS else CONTEXTS[setting.context],
-        f"{markdown(setting.description, setting.name)} {allowed_values(setting)} {links}",
+        f"{description} {other_values(setting.enumvals or [], description)}",
     ]
 
 
@@ -67,6 +58,6 @@ def blocks(product: Product) -> dict[str, str]:
         cursor.execute("CREATE ROLE ordinary; SET LOCAL ROLE ordinary")
         public = {setting.name for setting in cursor.execute(QUERY)}
     return {
-        block: pages.table(["Setting", "Default", "Context", "Description"], (row(settings[name], name in public, links) for name, links in names.items()))
+        block: pages.table(["Setting", "Default", "Context", "Description"], (row(settings[name], name in public, page) for name, page in names.items()))
         for block, names in layout.groups("settings", settings).items()
     }

@@ -3,7 +3,7 @@
 from . import pages
 from .functions import shorten
 from .product import Product
-from .prose import markdown
+from .prose import code_list, markdown
 
 QUERY = """
 SELECT relname, attname, format_type(atttypid, NULL), col_description(attrelid, attnum)
@@ -11,10 +11,18 @@ SELECT relname, attname, format_type(atttypid, NULL), col_description(attrelid, 
  WHERE relnamespace = 'coldfront'::regnamespace AND relkind = 'v' AND relname !~ '^_'
  ORDER BY attnum
 """
+# The manual only names the columns of these views, which explain themselves or are seldom read.
+BRIEF = {"dropped_tables", "stat_activity", "stat_pushdown", "storage_secret", "tiering_progress", "vector_centroids"}
+
+
+def block(view: str, columns: dict[str, tuple[str, str]]) -> str:
+    if view in BRIEF:
+        return f"The columns are {code_list(list(columns))}."
+    return pages.table(["Column", "Description"], ([f"`{name} {type_name}`", description] for name, (type_name, description) in columns.items()))
 
 
 def blocks(product: Product) -> dict[str, str]:
-    views: dict[str, list[list[str]]] = {}
+    views: dict[str, dict[str, tuple[str, str]]] = {}
     for view, column, type_name, description in product.db.execute(QUERY):
-        views.setdefault(view, []).append([f"`{column}`", f"`{shorten(type_name)}`", markdown(description, f"{view}.{column}")])
-    return {f"view {view}": pages.table(["Column", "Type", "Description"], rows) for view, rows in views.items()}
+        views.setdefault(view, {})[column] = (shorten(type_name), markdown(description, f"{view}.{column}"))
+    return {f"view {view}": block(view, columns) for view, columns in views.items()}
