@@ -9,6 +9,7 @@ import shutil
 import pytest
 import recovery
 from bare import Bare
+from buckets import messages_of
 from compact import Compactor
 from conftest import SCRATCH
 from stack import wait_until
@@ -104,3 +105,11 @@ def test_a_former_warehouse(site, db, end):
     else:
         db.execute(remedy)
     assert findings(db, "erasures") == []
+
+
+def test_an_erasure_names_the_tables_to_which_deletions_cascade(db):
+    db.execute("""CREATE TABLE customers (id int PRIMARY KEY); CREATE TABLE orders (id int PRIMARY KEY, customer int REFERENCES customers ON DELETE CASCADE);
+                  CREATE TABLE items (id int REFERENCES orders ON DELETE CASCADE); CREATE TABLE notes (id int REFERENCES customers);
+                  ALTER TABLE customers SET ACCESS METHOD iceberg""")
+    messages = messages_of(db, "CALL coldfront.erase_deleted_rows('customers', dry_run => true)", [])
+    assert any("cascade to public.orders, public.items, so" in message for message in messages), messages

@@ -11,6 +11,7 @@ import recovery
 from bare import Bare
 from buckets import WRITE, add_file, create_events, create_files, expire_bucket, offload
 from conftest import SCRATCH
+from probe import Running, fails
 from published import assert_whole, load, location_of, publish, read_with_duckdb, read_with_pyiceberg, s3_properties
 from pyiceberg.exceptions import RESTError
 from rest_endpoint import PASSWORD, running
@@ -294,3 +295,42 @@ def test_a_restored_table_with_its_own_policy_is_published_only_if_it_was(db, bu
         db.execute("SELECT coldfront.undrop_table('public', %s)", [name])
     publish(db, location)
     assert db.execute("SELECT relation, state FROM coldfront.published_tables").fetchall() == [("public.shown", "ok")]
+
+
+def test_a_restore_adds_no_table_before_its_row_security(site, db, bucket_store):
+    db.execute("CREATE TABLE secret USING iceberg AS SELECT 1 AS id; ALTER TABLE secret ENABLE ROW LEVEL SECURITY")
+    offload(db, bucket := bucket_store.new_bucket(), more=HOURLY)
+    dump = site.pg.tool("pg_dump", "-d", db.info.dsn, "--clean", "--table", "secret").stdout
+    enable, states = "ALTER TABLE public.secret ENABLE ROW LEVEL SECURITY;", "SELECT 'published', count(*) FROM coldfront.published_tables;"
+    assert enable in dump
+    paused = dump.replace(enable, f"CALL coldfront.publish('{bucket}/tables/{db.info.dbname}'); {states} {enable}")
+    assert "published|0" in site.pg.tool("psql", "-At", "-d", db.info.dsn, "-v", "ON_ERROR_STOP=1", input=paused).stdout
+
+
+def test_a_table_that_has_had_row_security_must_be_named_again(db, bucket_store):
+    _, location = publish_without_v(db, bucket_store)
+    for change in "ENABLE", "DISABLE":
+        db.execute(f"ALTER TABLE facts {change} ROW LEVEL SECURITY")
+        publish(db, location)
+        assert db.execute("SELECT state, snapshot FROM coldfront.published_tables").fetchall() == [("withdrawn", None)]
+    publish(db, location, "facts")
+    assert columns(db, bucket_store, "facts") == ["id", "n"]
+
+
+def test_a_canceled_call_publishes_all_the_same(site, db, bucket_store):
+    create_files(db, "facts", files=1)
+    with site.connect(dbname=db.info.dbname) as older, site.connect(dbname=db.info.dbname) as caller, older.transaction():
+        # The call waits for this transaction, which does not know the bucket.
+        older.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM facts")
+        call = Running(caller, f"CALL coldfront.offload('{bucket_store.new_bucket()}', {HOURLY})")
+        wait_until("the policy", lambda: db.execute("TABLE coldfront.offload_policy").rowcount)
+        caller.cancel()
+        call.fails("57014")
+    await_rows(bucket_store, db, "facts")
+
+
+def test_no_bucket_lies_in_a_location(db, bucket_store):
+    db.execute("CREATE TABLE t (id int)")
+    publish(db, location := bucket_store.new_bucket(), "t")
+    for bucket in location, f"{location}/cold":
+        fails(db, f"CALL coldfront.offload('{bucket}')", "22023")

@@ -321,3 +321,46 @@ def test_the_deletion_vectors_of_format_version_3_are_applied(place):
         publish(db, lake, "t", HOURLY)
         assert_rows(db, "t")
     assert list(original.parent.parent.rglob("*.puffin"))
+
+
+@pytest.mark.postgres(18, "virtual columns")
+def test_a_virtual_column_has_the_expression_of_the_published_table(place):
+    db, lake = place
+    db.execute("""CREATE TABLE t (id int, n int GENERATED ALWAYS AS (2 * id) VIRTUAL) PARTITION BY RANGE (id);
+                  CREATE TABLE part (gone int, n int GENERATED ALWAYS AS (5 * id) VIRTUAL, id int); ALTER TABLE part DROP gone;
+                  ALTER TABLE t ATTACH PARTITION part DEFAULT; INSERT INTO t VALUES (1), (2)""")
+    publish(db, lake, "t", HOURLY)
+    assert_rows(db, "t")
+    after(db, lake, "ALTER TABLE ONLY t ALTER n SET EXPRESSION AS (9 * id)")
+
+
+def test_names_that_collide_with_those_of_a_reader_or_with_a_path(place):
+    db, lake = place
+    db.execute("""CREATE TYPE inside AS (b int); CREATE TYPE outside AS (a inside, "a.b" int);
+                  CREATE TABLE t AS SELECT 1 AS id, 2 AS __filename, ROW(ROW(3), 4)::outside AS x""")
+    publish(db, lake, "t", HOURLY)
+    for found in as_read(db, "t").values():
+        assert list(found.values()) == [[1], [2], ['("(3)",4)']]
+
+
+def test_an_omission_follows_a_renamed_table(place):
+    db, lake = place
+    db.execute(f"CREATE TABLE t AS SELECT 1 AS id, '{SECRET}' AS secret")
+    publish(db, lake, "t", f"{HOURLY}, {OMIT}")
+    db.execute("ALTER TABLE t RENAME TO renamed")
+    publish(db, lake, "renamed")
+    assert_rows(db, "renamed", "SELECT id FROM renamed")
+    assert objects_with(lake, SECRET) == []
+
+
+@pytest.mark.parametrize("choice", ["omit", "default"])
+def test_a_rebuilt_table_does_not_publish_what_may_be_its_omitted_column(place, choice):
+    db, lake = place
+    db.execute(f"CREATE TABLE t AS SELECT 1 AS id, '{SECRET}' AS secret")
+    publish(db, lake, "t", f"{HOURLY}, {OMIT}")
+    db.execute("ALTER TABLE t RENAME secret TO other; CREATE TABLE new AS TABLE t; DROP TABLE t; ALTER TABLE new RENAME TO t")
+    for more in "", """, types => '{"t.id": "bigint"}'""":
+        assert '"other"' in str(fails(db, f"CALL coldfront.publish(%s{more})", "55000", params=[lake]))
+    assert objects_with(lake, SECRET) == []
+    publish(db, lake, more=f"""types => '{{"t.other": "{choice}"}}'""")
+    assert_rows(db, "t", "SELECT id FROM t" if choice == "omit" else "")

@@ -382,3 +382,50 @@ def test_a_table_of_release_0_6_needs_a_take_over_which_a_dry_run_does_not_make(
         assert site.shown() == {former: b"{}"} and not db.execute("TABLE coldfront.published_tables").rowcount
         publish(db, site.location, "t", TAKE_OVER)
         assert_whole(db, None, "t")
+
+
+@pytest.mark.slow
+def test_a_rehearsal_that_has_seen_its_original_run_does_not_succeed_it(site):
+    site.publish_table()
+    with rehearsed(site, site.copy("standby")) as staging:
+        staging.execute("UPDATE t SET v = 'masked'")
+        wait_until("two marks of the original", lambda: staging.execute("SELECT FROM coldfront.predecessor WHERE last_mark > first_mark").rowcount, 120)
+        site.pg.stop()
+        before = site.shown()
+        wait_until("its silence", lambda: staging.execute("SELECT coldfront._predecessor_seen_at(true) IS NULL").fetchone()[0], 120)
+        await_marks(staging, 5)
+        assert "still" in publish(staging, site.location)[-1]
+        assert site.shown() == before
+        staging.execute("SELECT coldfront.take_over()")
+        publish(staging, site.location)
+        assert_whole(staging, None, "t")
+
+
+def test_a_delayed_standby_does_not_revive_an_ended_location(site):
+    site.publish_table()
+    standby = site.copy("standby")
+    with site.connect() as db:
+        db.execute("CALL coldfront.unpublish(%s)", [site.location])
+    site.pg.stop()
+    with started(standby) as db:
+        recovery.promote(standby)
+        is_refused = "UPDATE coldfront.publish_location SET pause = '0' RETURNING is_displaced"
+        wait_until("the refusal", lambda: db.execute(is_refused).fetchone()[0], 120)
+    assert site.shown() == {}
+
+
+def test_a_location_from_a_dump_is_taken_over_only_by_name(site):
+    site.publish_table()
+    with site.connect() as db, Bare(site.dir / "staging") as other, other.connect() as staging:
+        other.pg.tool("psql", "-d", staging.info.dsn, "-v", "ON_ERROR_STOP=1", input=site.pg.tool("pg_dump", "-d", db.info.dsn).stdout)
+        staging.execute("SELECT coldfront.take_over()")
+        assert "take_over" in assert_refused(staging, site.location)
+
+
+def test_a_database_without_the_state_keeps_the_omissions_of_the_former_publisher(site):
+    site.publish_table()
+    with site.connect() as db:
+        publish(db, site.location, more="""types => '{"t.v": "omit"}'""")
+        db.execute("CALL coldfront.unpublish(%s, keep_objects => true)", [site.location])
+        assert any("t.v is omitted" in message for message in publish(db, site.location, "t", TAKE_OVER))
+    assert load(None, f"{site.location}/public/t").schema().column_names == ["id", "n"]

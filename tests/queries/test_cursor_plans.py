@@ -179,3 +179,15 @@ def test_a_sorted_cursor_on_a_report_stays_in_the_engine(bare, kind):
     reports = ["DISTINCT shop FROM orders", "s.id, sum(amount) FROM shops AS s JOIN orders ON shop = s.id GROUP BY 1"]
     with trial(bare, kind) as db:
         assert [engine_rows(db, f"DECLARE c CURSOR FOR SELECT {report} ORDER BY 1") for report in reports] == [20, 20]
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
+@pytest.mark.parametrize("direction", ["ASC", "DESC"])
+def test_a_page_with_counts_reads_only_its_rows(bare, kind, direction):
+    notes = "CREATE TEMP TABLE notes AS SELECT i AS id, i % 50 AS customer FROM generate_series(1, 120) AS i; CREATE INDEX ON notes (customer); ANALYZE notes"
+    page = f"SELECT o.*, count(n.id) FROM orders AS o LEFT JOIN notes AS n USING (customer) GROUP BY o.id ORDER BY o.id {direction} LIMIT 20"
+    assert_like_heap(bare, kind, notes, page)
+    with trial(bare, kind) as db:
+        db.execute(notes)
+        plan = explain(db, page)
+        assert not any(node.get("Custom Plan Provider") == "ColdFront" or node["Node Type"] in ("Sort", "Foreign Scan") for node in nodes(plan)), plan

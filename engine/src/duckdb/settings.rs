@@ -82,6 +82,8 @@ impl Limits {
             ("allow_persistent_secrets", "false".into()),
             ("memory_limit", format!("{}MiB", duckdb_mb(self.memory_limit_mb))),
             ("threads", self.threads.to_string()),
+            // With fewer rows on one side, a join on a range applies one of its bounds to every pair. The default is 1,000.
+            ("merge_join_threshold", "64".into()),
             ("temp_directory", self.instance_spill_dir(number).display().to_string()),
             (
                 "max_temp_directory_size",

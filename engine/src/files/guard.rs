@@ -72,8 +72,25 @@ impl Guard {
             if (0..names.len()).any(|at| layout::is_directory(&names[at..])) || self.has_objects(url).await? {
                 return Ok(true);
             }
+            // A table that is published later gets the directory SCHEMA/TABLE.
+            let parents = url.rmatch_indices('/').take(names.len().min(2)).map(|(at, _)| &url[..at]);
+            for parent in parents {
+                if self.exists(&format!("{parent}/{}", publishing::INDEX)).await? {
+                    return Ok(true);
+                }
+            }
         }
         Ok(false)
+    }
+
+    async fn exists(&self, url: &str) -> Result<bool> {
+        match self.stores.head(url).await {
+            Ok(_) => Ok(true),
+            Err(error) => match error.store_error().map(store::classify) {
+                Some(ErrorKind::NotFound | ErrorKind::Forbidden) => Ok(false),
+                _ => Err(error),
+            },
+        }
     }
 
     async fn has_objects(&self, directory: &str) -> Result<bool> {

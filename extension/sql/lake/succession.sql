@@ -82,9 +82,10 @@ CREATE OR REPLACE FUNCTION coldfront._watch_predecessors() RETURNS void
      WHERE excluded.last_mark IS NOT NULL AND excluded.last_mark IS DISTINCT FROM p.last_mark;
 $$;
 
--- Returns the time of the last mark of a predecessor that must be assumed to run, or NULL if there is none.
-CREATE OR REPLACE FUNCTION coldfront._predecessor_seen_at(p_reads_marks boolean) RETURNS timestamptz
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+-- Returns the time of the last mark of a predecessor that must be assumed to run, or NULL if there is none. So
+-- must one that has run beside this server for more than p_overlap.
+CREATE OR REPLACE FUNCTION coldfront._predecessor_seen_at(p_reads_marks boolean, p_overlap interval DEFAULT NULL)
+    RETURNS timestamptz LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH known AS MATERIALIZED (
         SELECT *, CASE WHEN p_reads_marks AND owner IN (SELECT coldfront._watched_predecessors())
                        THEN coldfront._last_mark(owner) END AS found
@@ -97,7 +98,7 @@ CREATE OR REPLACE FUNCTION coldfront._predecessor_seen_at(p_reads_marks boolean)
         -- The predecessor may only be restarting, or failing over to a server that has the better claim.
         OR seen_at + 3 * period > clock_timestamp()
         -- No failover leaves the former primary running for this long, so a later silence proves nothing.
-        OR last_mark - first_mark > greatest('1 hour', 12 * period);
+        OR last_mark - first_mark > coalesce(p_overlap, greatest('1 hour', 12 * period));
 $$;
 
 -- Whether a predecessor could be running without having left a mark since this run began.

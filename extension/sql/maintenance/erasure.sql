@@ -209,6 +209,15 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
     SELECT 'an erasure does not reach the WAL and its archives, backups, dumps, versions in a bucket, logs, '
            'subscribers, or copies of the rows in other tables and databases'
     UNION ALL
+    (WITH RECURSIVE follower (relation) AS (
+         SELECT p_table::oid
+         UNION
+         SELECT conrelid FROM follower JOIN pg_constraint ON confrelid = relation
+          WHERE confdeltype = 'c' AND conparentid = 0)
+     SELECT 'deletions cascade to ' || string_agg(relation::regclass::text, ', ' ORDER BY relation)
+            || ', so repeat the call there'
+       FROM follower WHERE relation <> p_table HAVING count(*) > 0)
+    UNION ALL
     SELECT coldfront._former_warehouse_limits(p_table)
     UNION ALL
     SELECT format('%s keeps the objects of earlier states for as long as backups need them, and until '
@@ -222,7 +231,7 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
     SELECT format('%s could not be exported again, so other engines cannot read it at %s until a refresh succeeds',
                   coldfront._published_name(t), url)
       FROM coldfront._own_erased_publications(p_table) AS t
-     WHERE metadata IS NULL AND failure IS NOT NULL
+     WHERE metadata IS NULL AND (failure IS NOT NULL OR stepped_at IS NOT NULL AND coldfront._why_withdrawn(t) IS NULL)
     UNION ALL
     SELECT format('the manifests of %s keep values of a dropped column, by which some files are partitioned; '
                   'coldfront.check() has the remedy', coldfront._view_of(v))

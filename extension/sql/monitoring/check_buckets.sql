@@ -128,9 +128,10 @@ BEGIN
         RETURN QUERY SELECT 'warning',
                             format('this server could not leave its list in %s (%s). Until it can, it offloads '
                                    'nothing, and its files there are kept only for as long as the original or its '
-                                   'backup needs them. Give it a key that can write, or another bucket, or bring the '
-                                   'files back', v.url, coldfront._shown_error(NULL, NULL, v.error)),
-                            'CALL coldfront.offload(NULL);'
+                                   'backup needs them', v.url, coldfront._shown_error(NULL, NULL, v.error)),
+                            -- No statement fits, because the store may only have failed for a moment.
+                            'If this lasts, give the server a key that can write, or pass another bucket or NULL to '
+                            'coldfront.offload().'
                       WHERE v.error IS NOT NULL AND NOT pg_is_in_recovery();
         RETURN QUERY SELECT * FROM coldfront._check_own_list(v);
         RETURN QUERY SELECT * FROM coldfront._check_survey(v) WHERE NOT pg_is_in_recovery();

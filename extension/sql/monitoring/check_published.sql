@@ -26,8 +26,10 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
     SELECT 'warning', format('the objects at %s have not been removed yet, because %s', url, failure ->> 'message'),
            'They go by themselves once this server is known to be their publisher. '
            || format('In a copy, run CALL coldfront.unpublish(%L, keep_objects => true).', url)
-      FROM coldfront.publish_location WHERE is_ended AND failure -> 'waits' = 'true' AND NOT pg_is_in_recovery()
-       AND coldfront._ordinary_caller() IS NULL
+      FROM coldfront.publish_location AS l
+     WHERE failure -> 'waits' = 'true' AND NOT pg_is_in_recovery() AND coldfront._ordinary_caller() IS NULL
+       AND (is_ended OR EXISTS (SELECT FROM coldfront.publish_table AS t
+                                 WHERE t.url = l.url AND coldfront._awaits_purge(t)))
     UNION ALL
     SELECT 'warning',
            format('objects that no reader needs cannot be removed at %s%s: %s. Allow the storage credentials to delete '

@@ -235,7 +235,9 @@ BEGIN
            SET choices = (coldfront._present_choices(t, v_column.attrelid) - v.name)
                          || CASE v.word WHEN 'default' THEN '{}'
                                  ELSE jsonb_build_object(v.name, CASE WHEN v.word <> 'omit' THEN v.value END) END,
-               state = coldfront._note_column(state, v_column, v.word = 'default' AND v_column.attname = v.name)
+               state = coldfront._note_column(state, v_column, v.word = 'default' AND v_column.attname = v.name),
+               -- An interrupted first export may have left objects with the column.
+               ends_history = ends_history OR v.word = 'omit' AND metadata IS NULL AND has_directory
          WHERE id = v_table.id;
         RETURN NEXT v_table.id;
     END LOOP;

@@ -69,7 +69,7 @@ BEGIN
            p_ignores_policies
       FROM pg_namespace AS n, coldfront.publish_location AS l WHERE n.oid = v_class.relnamespace AND l.url = p_url
         ON CONFLICT (url, schema_name, table_name) DO UPDATE
-       SET (owner, ignores_policies, is_ended) = (excluded.owner, excluded.ignores_policies, false)
+       SET (owner, ignores_policies, had_policies, is_ended) = (excluded.owner, excluded.ignores_policies, false, false)
     RETURNING id INTO v.id;
     PERFORM coldfront._inherit_choices(v.id, v.is_ended IS NOT FALSE);
     RETURN v.id;
@@ -89,6 +89,24 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot publish at %, because another server has published there', p_url
             USING ERRCODE = '55000', HINT = coldfront._take_over_advice(p_url);
     END IF;
+END
+$$;
+
+-- Omits the columns that the former publisher of a location has omitted from the tables that are new to this database.
+CREATE OR REPLACE FUNCTION coldfront._keep_former_omissions(p_caller oid, p_url text, p_tables bigint[]) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_found jsonb := coldfront._found_index(coldfront._ask_location(p_url, '{"action": "survey", "directories": []}'));
+    v_name  text;
+BEGIN
+    FOR v_name IN SELECT format('%s.%I', coldfront._published_name(t), attname)
+                    FROM coldfront.publish_table AS t JOIN pg_attribute ON attrelid = coldfront._published_relation(t)
+                   WHERE id = ANY (p_tables) AND added_at = now() AND attnum > 0 AND NOT attisdropped
+                     AND v_found -> 'omitted_columns' -> coldfront._published_name(t) ? coldfront._column_digest(attname)
+    LOOP
+        RAISE NOTICE 'coldfront: % is omitted, as it was by the former publisher', v_name;
+        PERFORM coldfront._choose_types(p_caller, p_url, jsonb_build_object(v_name, 'omit'));
+    END LOOP;
 END
 $$;
 
@@ -137,7 +155,7 @@ BEGIN
     PERFORM coldfront._require_period('every', p_every), coldfront._require_location_access(p_caller, v_url, v_is_all);
     -- Nobody waits for a table while keeping the worker from the location.
     PERFORM coldfront._check_publishable(p_caller, t, true), coldfront._share_relation(t) FROM unnest(p_tables) AS t;
-    PERFORM coldfront._lock_location(v_url);
+    PERFORM coldfront._lock_location_briefly(v_url);
     -- An administrator may have closed or ended the location during these waits.
     PERFORM coldfront._require_location_access(p_caller, v_url, v_is_all);
     PERFORM coldfront._add_location(p_caller, v_url, p_takes_over, p_is_dry_run)
@@ -156,6 +174,7 @@ BEGIN
                         FROM unnest(p_tables) AS t);
     PERFORM coldfront._refuse_former_publisher(v_url, v_tables) WHERE NOT p_takes_over;
     PERFORM coldfront._follow_choices(v_url);
+    PERFORM coldfront._keep_former_omissions(p_caller, v_url, v_tables) WHERE p_takes_over AND v_tables <> '{}';
     v_tables := v_tables || ARRAY(SELECT coldfront._choose_types(p_caller, v_url, coalesce(p_types, '{}')));
     UPDATE coldfront.publish_table SET every = p_every WHERE url = v_url AND p_every IS NOT NULL;
     IF p_is_dry_run THEN
@@ -262,9 +281,9 @@ BEGIN
             USING HINT = 'The server keeps trying. To leave them there, repeat the call with keep_objects => true.';
         RETURN;
     END IF;
-    SELECT * INTO v FROM coldfront.publish_table
+    SELECT * INTO v FROM coldfront.publish_table AS t
      WHERE url = p.url AND failure IS NOT NULL AND missing_since IS NULL AND NOT is_ended AND v_failure IS NULL
-       AND (metadata IS NOT NULL OR p_request -> 'tables' @> to_jsonb(id))
+       AND (coldfront._is_awaited(t) OR p_request -> 'tables' @> to_jsonb(id))
      ORDER BY p_request -> 'tables' @> to_jsonb(id) DESC, id;
     v_failure := coalesce(v_failure, v.failure);
     IF v.id IS NOT NULL AND NOT coldfront._shows_values(v.schema_name, v.table_name) THEN

@@ -35,7 +35,8 @@ CREATE OR REPLACE FUNCTION coldfront._why_publisher_waits(p coldfront.publish_lo
                 WHEN p.mount IS DISTINCT FROM coldfront._lister_id() AND coldfront._leaves_marks()
                      AND coldfront._awaits_marks()
                     THEN 'this server has only just started, and cannot know yet whether it is a clone' END
-      FROM coldfront._predecessor_seen_at(p_reads_marks => false) AS seen;
+      -- To wait for take_over() only leaves readers behind, whereas a staging copy would give them other rows.
+      FROM coldfront._predecessor_seen_at(p_reads_marks => false, p_overlap => '0') AS seen;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._take_over_advice(p_url text) RETURNS text
@@ -58,8 +59,10 @@ $$;
 -- Whether the next refresh may replace what publication.json has.
 CREATE OR REPLACE FUNCTION coldfront._may_replace_index(p coldfront.publish_location, p_found jsonb) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN p_found IS NULL OR p.is_claimed OR p_found ->> 'token' IN (p.found_token, p.index ->> 'token')
-                    THEN true
+    SELECT CASE WHEN p.is_claimed OR p_found ->> 'token' IN (p.found_token, p.index ->> 'token') THEN true
+                -- A predecessor may have ended the location at a time that its standby has not reached.
+                WHEN p_found IS NULL THEN p.is_ended OR p.named_on = coldfront._server_id()
+                                          OR coalesce(p.pointed_by = coldfront._owner_id(), true)
                 -- An earlier file has been put back. A clone has the same identity, and so a database that has only
                 -- just named the location cannot claim any.
                 WHEN publisher = coldfront._owner_id() THEN (p_found -> 'refresh' < p.index -> 'refresh') IS TRUE
@@ -153,13 +156,21 @@ END
 $$;
 
 -- The part of take_over(). That is called in each database, so a template copy replaces its original only if that has
--- gone or has left it its name.
+-- gone or has left it its name. A location from a dump must be named, because a staging server has failovers too.
 CREATE OR REPLACE FUNCTION coldfront._claim_locations() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_dumped text[] := ARRAY(SELECT url FROM coldfront.publish_location WHERE named_on = 'unknown' AND root IS NULL);
+    v_url    text;
 BEGIN
+    FOREACH v_url IN ARRAY v_dumped LOOP
+        RAISE NOTICE 'coldfront: the location % comes from a dump, and is not taken over', v_url
+            USING HINT = coldfront._take_over_advice(v_url);
+    END LOOP;
     PERFORM coldfront._claim_location(url) FROM coldfront.publish_location
-      WHERE named_in = coldfront._database_oid() OR database_name = current_database()
-         OR named_in NOT IN (SELECT oid FROM pg_database)
+      WHERE url <> ALL (v_dumped)
+        AND (named_in = coldfront._database_oid() OR database_name = current_database()
+             OR named_in NOT IN (SELECT oid FROM pg_database))
       ORDER BY url;
     IF FOUND THEN
         PERFORM coldfront._wake_publisher();

@@ -1,12 +1,11 @@
 -- offload() publishes tables that nobody has named, and moves them between locations. At its locations, the choices in
 -- "types" therefore outlast a publication, and pass to the next one with the same name or the same relation. An
--- omission wins over any other choice.
+-- omission wins over any other choice. Elsewhere, they only follow a table to another name at the same location.
 
--- A restored dump has the tables, but not their buckets.
+-- Such a location is recognized by its form, because a restored dump has the tables, but not their buckets.
 CREATE OR REPLACE FUNCTION coldfront._shares_choices(p coldfront.publish_table) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p.is_offloaded
-           OR EXISTS (SELECT FROM coldfront.offload_bucket AS b WHERE starts_with(p.url, b.url || '/tables/'));
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p.is_offloaded OR p.url LIKE '%://%/tables/%';
 $$;
 
 -- Returns the relation from which the definition of a published table was taken.
@@ -39,17 +38,21 @@ CREATE OR REPLACE TRIGGER keep_choices AFTER UPDATE OF is_ended, state OR DELETE
 ALTER TABLE coldfront.publish_table ENABLE ALWAYS TRIGGER keep_choices;
 
 -- Returns the choices that have been kept for a table, or NULL. With p_with_current, they include those of the
--- publications that have not ended, and have its name, a parent's name, or its rows.
-CREATE OR REPLACE FUNCTION coldfront._choices_for(p_table regclass, p_with_current boolean) RETURNS jsonb
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+-- publications that have not ended, and have its name, a parent's name, or its rows. p is the publication that is to
+-- get them, or NULL for any of offload().
+CREATE OR REPLACE FUNCTION coldfront._choices_for(p_table regclass, p_with_current boolean,
+                                                  p coldfront.publish_table DEFAULT NULL)
+    RETURNS jsonb LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_object_agg(e.key, e.value ORDER BY e.value = 'null')
       FROM (SELECT jsonb_populate_record(NULL::coldfront.publish_table, to_jsonb(k))
               FROM coldfront.kept_choices AS k, pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
-             WHERE c.oid = p_table
+             WHERE c.oid = p_table AND coldfront._shares_choices(p) IS NOT FALSE
                AND ((k.schema_name, k.table_name) = (n.nspname, c.relname) OR c.oid = ANY (k.relations))
             UNION ALL
             SELECT t FROM coldfront.publish_table AS t
-             WHERE p_with_current AND NOT t.is_ended AND t.choices <> '{}' AND coldfront._shares_choices(t)
+             WHERE p_with_current AND NOT t.is_ended AND t.choices <> '{}'
+               AND (t.url = p.url AND t.id <> p.id
+                    OR coldfront._shares_choices(t) AND coldfront._shares_choices(p) IS NOT FALSE)
                AND (p_table::oid = ANY (t.relations || coldfront._defining_relation(t))
                     OR coldfront._published_relation(t) IN (SELECT coldfront._with_ancestors(p_table)))) AS f (former),
            jsonb_each(coldfront._present_choices(f.former, coldfront._defining_relation(f.former))) AS e;
@@ -64,9 +67,9 @@ DECLARE
     v_choices jsonb;
     v_column  pg_attribute;
 BEGIN
-    IF v_table IS NOT NULL AND coldfront._shares_choices(v) THEN
+    IF v_table IS NOT NULL THEN
         v_choices := coldfront._choices_for(v_table,
-                                            p_is_new OR coldfront._defining_relation(v) IS DISTINCT FROM v_table);
+                                            p_is_new OR coldfront._defining_relation(v) IS DISTINCT FROM v_table, v);
     END IF;
     IF v_choices IS NULL THEN
         RETURN;
@@ -84,7 +87,8 @@ BEGIN
     UPDATE coldfront.kept_choices AS k
        SET relations = array_remove(k.relations, v_table),
            table_name = CASE WHEN (k.schema_name, k.table_name) <> (v.schema_name, v.table_name) THEN k.table_name END
-     WHERE (k.schema_name, k.table_name) = (v.schema_name, v.table_name) OR v_table = ANY (k.relations);
+     WHERE ((k.schema_name, k.table_name) = (v.schema_name, v.table_name) OR v_table = ANY (k.relations))
+       AND coldfront._shares_choices(v);
     DELETE FROM coldfront.kept_choices AS k
      WHERE k.table_name IS NULL AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (k.relations));
 END
@@ -94,5 +98,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._follow_choices(p_url text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._inherit_choices(id, false) FROM coldfront.publish_table AS t
-     WHERE url = p_url AND NOT is_ended AND coldfront._shares_choices(t) ORDER BY id;
+     WHERE url = p_url AND NOT is_ended
+       AND (coldfront._shares_choices(t) OR coldfront._defining_relation(t) <> coldfront._published_relation(t))
+     ORDER BY id;
 $$;

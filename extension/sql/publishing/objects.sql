@@ -42,9 +42,12 @@ BEGIN
                     o.bytes IS NOT NULL AND (o.bytes IS DISTINCT FROM l.bytes OR o.tag <> l.tag) IS TRUE AS differs
                FROM (SELECT name, kind, is_removed, bytes, tag FROM coldfront.publish_object WHERE table_id = p.id) AS o
                FULL JOIN listed AS l USING (name)),
+         -- These have been removed by expire-bucket. Any other is forgotten only after its deletion, because a listing
+         -- of MinIO can omit it.
          gone AS (
              DELETE FROM coldfront.publish_object
               WHERE table_id = p.id
+                AND (SELECT removal_error FROM coldfront.publish_location WHERE url = p.url) IS NOT NULL
                 AND name = ANY (ARRAY(SELECT name FROM compared WHERE is_removed AND bytes IS NULL))),
          -- A step that has failed leaves such objects, and so does an earlier publisher, whose readers may still run.
          strays AS (

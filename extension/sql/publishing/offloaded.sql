@@ -33,9 +33,12 @@ BEGIN
          WHERE NOT EXISTS (SELECT FROM coldfront.publish_table AS t
                             WHERE (t.url, t.schema_name, t.table_name) = (p.url, n.nspname, c.relname)
                               AND NOT t.is_ended)
+           -- A restore enables row security only after it has loaded the rows. See _awaits_restore().
+           AND NOT coldfront._is_awaited_by_client(x'63667273'::integer::oid, c.oid)
             -- A name stays for as long as its former objects cannot be removed.
             ON CONFLICT (url, schema_name, table_name) DO UPDATE
-           SET (every, is_offloaded, owner, ignores_policies, is_ended) = (excluded.every, true, NULL, false, false)
+           SET (every, is_offloaded, owner, ignores_policies, had_policies, is_ended)
+               = (excluded.every, true, NULL, false, false, false)
         RETURNING id)
     SELECT array_agg(id) INTO v_added FROM added;
     PERFORM coldfront._inherit_choices(id, true) FROM unnest(v_added) AS id;
@@ -46,9 +49,17 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._check_offload_publishing(p_caller oid, p_bucket text, p_table regclass,
                                                                p_every interval) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_url text := (SELECT min(url) FROM coldfront.publish_location
+                    WHERE coldfront._lies_in(p_bucket, url) OR coldfront._lies_in(url, p_bucket || '/files')
+                       OR coldfront._lies_in(url, p_bucket || '/servers'));
 BEGIN
     PERFORM coldfront._require_period('publish', p_every);
-    IF p_every IS NOT NULL AND p_bucket IS NULL THEN
+    -- Readers can read below a location, and the server can delete there.
+    IF v_url IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot offload to %, because it overlaps the location %', p_bucket, v_url
+            USING ERRCODE = '22023', HINT = 'Choose a path that has nothing but the offloaded files.';
+    ELSIF p_every IS NOT NULL AND p_bucket IS NULL THEN
         RAISE EXCEPTION 'coldfront: publish needs a bucket' USING ERRCODE = '22023';
     ELSIF p_every IS NOT NULL AND p_table IS NOT NULL THEN
         PERFORM coldfront._check_publishable(p_caller, p_table, true);
@@ -87,7 +98,8 @@ BEGIN
 END
 $$;
 
--- The last part of offload(), after the files have moved. Returns the requests to wait for.
+-- Runs in the transaction that sets the policy, so that a canceled offload() is still carried out whole. Returns the
+-- requests to wait for.
 CREATE OR REPLACE FUNCTION coldfront._publish_offloaded(p_caller oid, p_table regclass, p_every interval) RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -109,7 +121,7 @@ BEGIN
         RETURN to_jsonb(v_ended);
     END IF;
     BEGIN
-        PERFORM coldfront._lock_location(v_url);
+        PERFORM coldfront._lock_location_briefly(v_url);
         IF NOT EXISTS (SELECT FROM coldfront.publish_location WHERE url = v_url) THEN
             -- A copy that runs a call first would occupy the location of its original.
             IF NOT EXISTS (SELECT FROM coldfront.offload_bucket

@@ -17,6 +17,10 @@ CREATE OR REPLACE FUNCTION coldfront._due_locations() RETURNS SETOF text
     SELECT url FROM coldfront.publish_location AS l
      -- A server that has started, or has been promoted, must find out soon whether it is the publisher.
      WHERE coldfront._until_refresh(l) <= '0' OR pg_postmaster_start_time() BETWEEN began_at AND now()
+        -- A table that readers must no longer have does not wait for the period. A failure is retried soon anyway.
+        OR NOT has_failed AND EXISTS (SELECT FROM coldfront.publish_table AS t
+                                       WHERE url = l.url AND metadata IS NOT NULL
+                                         AND coldfront._why_withdrawn(t) IS NOT NULL)
      ORDER BY ended_at NULLS FIRST;
 $$;
 
@@ -44,7 +48,10 @@ BEGIN
        AND EXISTS (SELECT FROM coldfront.publish_location WHERE url = p_url AND failure IS NULL) THEN
         RAISE LOG 'coldfront: could not refresh the tables at %: %', p_url, p_failure ->> 'message';
     END IF;
-    UPDATE coldfront.publish_location SET (failure, has_failed) = (p_failure, true)
+    UPDATE coldfront.publish_location
+       SET has_failed = true,
+           failure = p_failure || jsonb_build_object('since', coalesce(
+               CASE WHEN failure -> 'state' = p_failure -> 'state' THEN failure -> 'since' END, to_jsonb(now())))
      WHERE url = p_url AND NOT has_failed;
 END
 $$;
@@ -61,9 +68,9 @@ DECLARE
     v_goes_on    boolean;
 BEGIN
     SELECT bool_or(failure IS NOT NULL) AS has_failed,
-           bool_or(failure IS NOT NULL AND metadata IS NOT NULL) AS is_blocked,
+           bool_or(failure IS NOT NULL AND coldfront._is_awaited(t)) AS is_blocked,
            bool_or(failure IS NULL AND remaining_rows > 0) AS is_building
-      INTO v_tables FROM coldfront.publish_table WHERE url = p_url AND missing_since IS NULL AND NOT is_ended;
+      INTO v_tables FROM coldfront.publish_table AS t WHERE url = p_url AND missing_since IS NULL AND NOT is_ended;
     v_goes_on := v_is_locked OR (NOT v.has_failed AND v_tables.is_building AND NOT v_tables.is_blocked) IS TRUE;
     UPDATE coldfront.publish_location
        SET ended_at = clock_timestamp(), failure = CASE WHEN has_failed THEN failure END,
@@ -78,10 +85,13 @@ END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._abandon_refresh(p_url text, p_message text) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._lock_location(p_url);
-    SELECT coldfront._fail_refresh(p_url, coldfront._refresh_failure('58000', p_message, NULL));
-    SELECT coldfront._end_attempt(p_url);
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._try_lock_location(p_url) THEN
+        PERFORM coldfront._fail_refresh(p_url, coldfront._refresh_failure('58000', p_message, NULL));
+        PERFORM coldfront._end_attempt(p_url);
+    END IF;
+END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._refuse_refresh(p_url text, p_reason text, p_waits boolean) RETURNS void
@@ -100,7 +110,7 @@ BEGIN
         RETURN true;
     END IF;
     UPDATE coldfront.publish_location SET named_on = 'unknown' WHERE url = p.url;
-    PERFORM coldfront._refuse_refresh(p.url, 'another server has published there', false);
+    PERFORM coldfront._refuse_refresh(p.url, 'another server has published there, or has ended it', false);
     RETURN false;
 END
 $$;
@@ -148,8 +158,8 @@ BEGIN
 END
 $$;
 
--- Returns the next phase. Tables are withdrawn and objects removed even if the export has failed, or a full
--- disk keeps readers from being pointed to it.
+-- Returns the next phase, or "busy" if a session has the location. Tables are withdrawn and objects removed even if the
+-- export has failed, or a full disk keeps readers from being pointed to it.
 CREATE OR REPLACE FUNCTION coldfront._run_refresh_phase(p_url text, p_phase text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -158,7 +168,9 @@ DECLARE
     v_time timestamptz;
     v_hint text;
 BEGIN
-    PERFORM coldfront._lock_location(p_url);
+    IF NOT coldfront._try_lock_location(p_url) THEN
+        RETURN 'busy';
+    END IF;
     UPDATE coldfront.publish_location SET (began_at, taken, has_failed) = (clock_timestamp(), requested, false)
      WHERE url = p_url AND p_phase = 'survey';
     SELECT * INTO v FROM coldfront.publish_location WHERE url = p_url;

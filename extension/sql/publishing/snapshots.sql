@@ -95,6 +95,20 @@ BEGIN
 END
 $$;
 
+-- No object has the name of an omitted column.
+CREATE OR REPLACE FUNCTION coldfront._column_digest(p_name text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+RETURN pg_catalog.encode(pg_catalog.sha256(pg_catalog.convert_to(p_name, 'UTF8')), 'base64');
+
+CREATE OR REPLACE FUNCTION coldfront._omitted_columns(p_url text) RETURNS jsonb
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_object_agg(coldfront._published_name(t), digests)
+      FROM coldfront.publish_table AS t,
+           LATERAL (SELECT jsonb_agg(coldfront._column_digest(key) ORDER BY key) FROM jsonb_each(choices)
+                     WHERE value = 'null') AS c (digests)
+     WHERE url = p_url AND NOT is_ended AND digests IS NOT NULL;
+$$;
+
 -- Gives publication.json a new token if what it must say has changed. p_time is that of a refresh with new snapshots.
 CREATE OR REPLACE FUNCTION coldfront._renew_index(p_url text, p_time timestamptz) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -112,16 +126,18 @@ CREATE OR REPLACE FUNCTION coldfront._renew_index(p_url text, p_time timestamptz
                                      AND (p_time IS NOT NULL OR index -> 'tables' ? coldfront._published_name(t))))
               FROM coldfront.publish_location WHERE url = p_url) AS r (readable),
            -- A successor without the state must know all tables that have objects, or it could never remove those.
+           -- It must not publish their omitted columns either, which the dump of an owner does not have.
            LATERAL (SELECT readable || jsonb_strip_nulls(jsonb_build_object(
-                               'other_tables', jsonb_object_agg(coldfront._published_name(t), true)))
+                               'other_tables', jsonb_object_agg(coldfront._published_name(t), true),
+                               'omitted_columns', coldfront._omitted_columns(p_url)))
                       FROM coldfront.publish_table AS t
                      WHERE url = p_url AND NOT readable -> 'tables' ? coldfront._published_name(t)
                        AND EXISTS (SELECT FROM coldfront.publish_object WHERE table_id = t.id)) AS n (next)
      WHERE l.url = p_url AND next IS DISTINCT FROM l.index - 'token';
 $$;
 
--- Readers get the step of this transaction only if it has completed every table that they have. A table that they do
--- not have yet joins the others when it is complete itself.
+-- Readers get the step of this transaction only if it has completed every table that is awaited. Any other table
+-- joins those when it is complete itself.
 CREATE OR REPLACE FUNCTION coldfront._complete_refresh(p_url text, p_time timestamptz) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -134,8 +150,8 @@ DECLARE
                                          OR NOT l.index -> 'tables' ? coldfront._published_name(t)));
     v_refresh  bigint;
 BEGIN
-    IF EXISTS (SELECT FROM coldfront.publish_table
-                WHERE url = p_url AND metadata IS NOT NULL AND missing_since IS NULL AND id <> ALL (v_complete)) THEN
+    IF EXISTS (SELECT FROM coldfront.publish_table AS t
+                WHERE url = p_url AND coldfront._is_awaited(t) AND id <> ALL (v_complete)) THEN
         PERFORM coldfront._renew_index(p_url, NULL);
         RETURN;
     END IF;

@@ -32,8 +32,8 @@ DECLARE
                                   THEN v.failure ->> 'message' END,
                              (SELECT format('the refresh of %s has failed', min(coldfront._published_name(t)))
                                 FROM coldfront.publish_table AS t
-                               WHERE url = p.url AND failure IS NOT NULL AND metadata IS NOT NULL
-                                 AND missing_since IS NULL HAVING count(*) > 0));
+                               WHERE url = p.url AND failure IS NOT NULL AND coldfront._is_awaited(t)
+                              HAVING count(*) > 0));
 BEGIN
     trouble := coldfront._why_withdrawn(p);
     IF v_other IS NOT NULL THEN

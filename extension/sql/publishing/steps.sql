@@ -14,13 +14,17 @@ CREATE OR REPLACE FUNCTION coldfront._tables_to_export(p_url text) RETURNS jsonb
                'key', ARRAY(SELECT attname FROM pg_index JOIN pg_attribute ON attrelid = indrelid
                              WHERE indrelid = relation AND indisprimary AND attnum = ANY (indkey)),
                'is_visible', t.metadata IS NOT NULL, 'is_building', t.remaining_rows > 0,
+               -- A short lock must not separate it from its neighbors; see _is_awaited().
+               'fails_if_locked', t.owner IS NULL AND (t.failure IS NOT NULL OR is_stuck IS TRUE),
                -- The survey before this step must have followed the request too.
                'must_purge', (t.purge_request <= l.taken) IS TRUE,
                'damaged', ARRAY(SELECT coalesce(data_file, name) FROM coldfront.publish_object
                                  WHERE table_id = t.id AND is_damaged AND row_ids IS NOT NULL))
                ORDER BY t.metadata IS NULL, t.id), '[]')
       FROM coldfront.publish_location AS l JOIN coldfront.publish_table AS t USING (url),
-           coldfront._published_relation(t) AS relation
+           coldfront._published_relation(t) AS relation,
+           LATERAL (SELECT l.failure ->> 'state' = '55P03'
+                           AND (l.failure ->> 'since')::timestamptz < now() - interval '1 minute') AS s (is_stuck)
      WHERE url = p_url AND relation IS NOT NULL AND t.has_directory AND coldfront._why_withdrawn(t) IS NULL
        AND (t.metadata IS NOT NULL OR (now() - t.failed_at BETWEEN '0' AND least(t.every, '1 minute')) IS NOT TRUE);
 $$;

@@ -10,6 +10,29 @@ CREATE OR REPLACE FUNCTION coldfront._lock_location(p_url text) RETURNS void
     SELECT coldfront._exclusive_lock(coldfront._database_key('coldfront_location:' || p_url));
 $$;
 
+-- The worker serves all locations of its database, so it does not wait for one of them.
+CREATE OR REPLACE FUNCTION coldfront._try_lock_location(p_url text) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._try_exclusive_lock(coldfront._database_key('coldfront_location:' || p_url));
+$$;
+
+-- Locks a location for a procedure that commits next. Nobody else can refresh, close or end the location meanwhile, so
+-- the rest of the transaction waits only briefly for a table or a type that a migration has locked.
+CREATE OR REPLACE FUNCTION coldfront._lock_location_briefly(p_url text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._lock_location(p_url);
+    SET LOCAL lock_timeout = '5s';
+END
+$$;
+
+-- Whether the other tables of a location wait for this one, so that readers get all of them as of one moment. Nobody
+-- has chosen the neighbors of a table that the default offload policy has added, and any role may have created it.
+CREATE OR REPLACE FUNCTION coldfront._is_awaited(p coldfront.publish_table) RETURNS boolean
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p.metadata IS NOT NULL AND p.missing_since IS NULL AND (p.owner IS NOT NULL OR p.failure IS NULL);
+$$;
+
 -- A byte that some engine or store might not take literally becomes "~" and two digits.
 CREATE OR REPLACE FUNCTION coldfront._path_segment(p_name text) RETURNS text
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -93,6 +116,7 @@ CREATE OR REPLACE FUNCTION coldfront._why_withdrawn(p coldfront.publish_table) R
                               THEN 'no table has this name' END
                 WHEN c.relowner <> p.owner THEN 'it has another owner than when it was published'
                 WHEN NOT p.ignores_policies AND coldfront._has_row_security(c.oid) THEN 'it has row security'
+                WHEN p.had_policies THEN 'it has had row security'
                 WHEN coldfront._has_hidden_rollup(c) THEN 'it stores a rollup that its owner may not read' END
       FROM (SELECT) AS one LEFT JOIN pg_class AS c ON c.oid = coldfront._published_relation(p);
 $$;
@@ -118,6 +142,9 @@ CREATE OR REPLACE FUNCTION coldfront._follow_names(p_url text) RETURNS void
            -- Nobody has asked for this name.
            is_ended = is_ended OR (owner IS NULL AND missing_since IS NULL)
      WHERE url = p_url AND (missing_since IS NULL) = (coldfront._published_relation(t) IS NULL);
+    UPDATE coldfront.publish_table AS t SET had_policies = true
+     WHERE url = p_url AND NOT (had_policies OR ignores_policies)
+       AND coldfront._has_row_security(coldfront._published_relation(t));
     SELECT coldfront._withdraw_table(id) FROM coldfront.publish_table AS t
      WHERE url = p_url AND coldfront._why_withdrawn(t) IS NOT NULL;
 $$;

@@ -206,13 +206,16 @@ CREATE OR REPLACE FUNCTION coldfront._trino_columns(p_table regclass)
                                 || ' THEN (%1$I || '' has no equivalent in Trino'')::%2$s ELSE %1$I::%2$s END'
                        ELSE '%1$I::%2$s' END || ' AS %3$I',
                   c.name, c.type, lake_name),
-           -- As strings, these numbers would compare and sort wrongly.
-           format(CASE WHEN c.type !~ '^numeric' OR s.storage !~ '^VARCHAR'
+           format(CASE WHEN s.storage = 'BIGINT' AND c.type = 'money' THEN '%1$s * DECIMAL %2$L AS %1$s'
+                       WHEN s.storage = 'BIGINT[]' AND c.type = 'money[]'
+                           THEN 'transform(%1$s, n -> n * DECIMAL %2$L) AS %1$s'
+                       -- As strings, these numbers would compare and sort wrongly.
+                       WHEN c.type !~ '^numeric' OR s.storage !~ '^VARCHAR'
                             OR (s.storage = 'VARCHAR' AND c.type ~ '\[]')
                            THEN '%s'
                        WHEN s.storage = 'VARCHAR' THEN coldfront._trino_decimal('%1$s') || ' AS %1$s'
                        ELSE 'transform(%1$s, n -> ' || coldfront._trino_decimal('n') || ') AS %1$s' END,
-                  coldfront._engine_ident(lake_name))
+                  coldfront._engine_ident(lake_name), trim_scale(10.0 ^ -scale(0::money::numeric)))
       FROM coldfront._delta_columns(p_table, 0) AS c
       LEFT JOIN coldfront._trino_names(p_table) AS n ON n.name = c.name,
            coalesce(n.field, c.name::text) AS lake_name,

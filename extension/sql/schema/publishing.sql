@@ -67,6 +67,8 @@ CREATE TABLE IF NOT EXISTS coldfront.publish_table (
     -- The argument "types" by the names of the columns. Null omits a column.
     choices        jsonb NOT NULL DEFAULT '{}',
     ignores_policies boolean NOT NULL DEFAULT false,
+    -- It has been withdrawn for row security, and stays so until it is named again. A restore enables that last.
+    had_policies   boolean NOT NULL DEFAULT false,
     -- The owner that the table must have. One that the default offload policy has added may have any.
     owner          oid,
     is_offloaded   boolean NOT NULL DEFAULT false,

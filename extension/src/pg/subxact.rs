@@ -12,7 +12,7 @@ use pgrx::{
     pg_sys::{self, panic::CaughtError},
 };
 
-use super::{compat, interrupts, timeout};
+use super::{compat, deadline::watch, interrupts, timeout};
 
 /// Runs `action` in a subtransaction, and returns `None` if it raises an error. A cancel request, a recovery
 /// conflict and a panic are not caught.
@@ -30,11 +30,12 @@ pub fn attempt_write<T>(action: impl FnOnce() -> T) -> Result<T, String> {
     run(action, None)
 }
 
-/// Like [`attempt_write`], but returns the SQLSTATE and the hint too.
+/// Like [`attempt_write`], but returns the SQLSTATE and the hint too, and also catches the overrun of an owner's code.
 pub fn attempt_with_report<T>(action: impl FnOnce() -> T) -> Result<T, Failure> {
     in_subtransaction(action, true).map_err(|error| match *error {
         CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)
-            if report.sql_error_code() == PgSqlErrorCode::ERRCODE_QUERY_CANCELED =>
+            if report.sql_error_code() == PgSqlErrorCode::ERRCODE_QUERY_CANCELED
+                && !watch::take_overrun(report.message()) =>
         {
             CaughtError::ErrorReport(report).rethrow()
         }

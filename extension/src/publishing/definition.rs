@@ -16,6 +16,9 @@ use crate::{
     pg::{cast, catalog, handles::Rel, types},
 };
 
+/// PyArrow adds these columns to each file that it scans, and so PyIceberg cannot read a table that has one.
+const ARROW_COLUMNS: [&str; 4] = ["__filename", "__fragment_index", "__batch_index", "__last_in_fragment"];
+
 /// The argument `types` for one table: the name of a type for a column, or `None` to omit it.
 pub type Choices = BTreeMap<String, Option<String>>;
 
@@ -88,9 +91,30 @@ impl Definition {
         all
     }
 
+    /// A migration can rename an omitted column and then rebuild its table, all between two refreshes.
+    fn refuse_unknown_successor(&self, table: Rel<'_>, choices: &Choices) -> Result<()> {
+        let columns = || table.descriptor().columns();
+        let is_rebuilt = ![table.oid().to_u32(), 0].contains(&self.relation);
+        let is_lost = |former: &&Column| {
+            choices.get(&former.name) == Some(&None)
+                && (is_rebuilt || former.number == 0)
+                && columns().all(|column| catalog::name(&column.attname) != former.name)
+        };
+        let mut new = columns().filter(|it| self.predecessor(table, it).is_none()).map(|it| catalog::name(&it.attname));
+        let Some((lost, new)) = self.columns.iter().find(is_lost).zip(new.find(|name| !choices.contains_key(name)))
+        else {
+            return Ok(());
+        };
+        let (name, lost) = (catalog::qualified_name(table.oid()), &lost.name);
+        let message = format!("coldfront: the new column \"{new}\" of {name} may be the omitted column \"{lost}\"");
+        let hint = "Call coldfront.publish(), and give the new column \"omit\" or \"default\" in types.";
+        Err(Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, hint))
+    }
+
     /// Returns what follows this definition for a locked table.
     pub fn next(&self, table: Rel<'_>, choices: &Choices, mut last_field_id: i32) -> Result<Plan> {
         let (choices, mut taken) = (self.renamed(table, choices), HashSet::new());
+        self.refuse_unknown_successor(table, &choices)?;
         let (mut columns, mut outputs, mut continued) = (Vec::new(), Vec::new(), 0);
         for attribute in table.descriptor().columns() {
             let (name, former) = (catalog::name(&attribute.attname), self.predecessor(table, attribute));
@@ -106,8 +130,9 @@ impl Definition {
                 (column.attributes, column.labels) = (meaning.attributes, meaning.labels);
                 let kept = former.filter(|former| former.means_the_same(&column)).and_then(|it| it.field.clone());
                 let mut field = kept.unwrap_or_else(|| shape.field(&name, &mut last_field_id));
-                let is_free =
-                    !column_names::is_reserved(&name) && shape.paths(&name).iter().all(|it| !taken.contains(it));
+                let is_free = !column_names::is_reserved(&name)
+                    && !ARROW_COLUMNS.contains(&&*name)
+                    && shape.paths(&name).iter().all(|it| !taken.contains(it));
                 let field_name = if is_free { name.clone() } else { column_names::alias(&name) };
                 taken.extend(shape.paths(&field_name));
                 field["name"] = field_name.into();

@@ -33,7 +33,7 @@ use crate::{
         io,
         memory::RowMemory,
         node,
-        tree::Builder,
+        tree::{Builder, Tree},
     },
 };
 
@@ -63,6 +63,17 @@ impl Clock {
     }
 }
 
+/// Returns the expression of a virtual column for the rows of a partition. A query uses that of the table that it names, even
+/// if the partition has another.
+pub fn virtual_expression<'a>(build: Builder<'a>, (root, leaf): (Rel<'_>, Rel<'_>), name: &str) -> Tree<'a> {
+    let expression = build.list([table_rows::generation_expression(build, root, number_in(root, name))]);
+    // SAFETY: a partition or a child has all columns of its root, and the result is a list with one expression too.
+    unsafe {
+        let mapped = pg_sys::map_partition_varattnos(expression.as_ptr(), 1, leaf.as_ptr(), root.as_ptr());
+        Tree::new((*(*mapped).elements).ptr_value.cast())
+    }
+}
+
 /// Finds the published values in the rows of one partition.
 pub struct Projection {
     relation: pg_sys::Oid,
@@ -73,7 +84,7 @@ pub struct Projection {
 
 impl Projection {
     /// The result is valid as long as the current memory context.
-    pub fn new(leaf: Rel<'_>, columns: &[Column], token: Unprivileged) -> Self {
+    pub fn new((root, leaf): (Rel<'_>, Rel<'_>), columns: &[Column], token: Unprivileged) -> Self {
         // SAFETY: the nodes and the executor's state live in the current memory context, and each expression reads only the
         // columns of the partition.
         unsafe {
@@ -83,7 +94,7 @@ impl Projection {
                 let is_stored = leaf.descriptor().column(number).is_stored();
                 let value = match is_stored {
                     true => build.column(1, leaf.oid(), number).node(),
-                    false => table_rows::generation_expression(build, leaf, number),
+                    false => virtual_expression(build, (root, leaf), &column.name),
                 };
                 let value = column.cast.map_or(value, |to| cast::explicit(value, to).map_err(refused_cast).or_raise());
                 (number, (!is_stored || column.cast.is_some()).then(|| token.prepare(value.as_ptr().cast(), estate)))

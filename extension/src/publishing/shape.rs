@@ -53,12 +53,11 @@ impl Shape {
             }
             _ if element != pg_sys::InvalidOid => Self::List(Box::new(inner(element, typmod))),
             _ if is_composite(ty) => {
-                let all = attributes(ty);
-                let names: HashSet<_> = all.iter().map(|it| it.name.to_lowercase()).collect();
-                if names.is_empty() || names.len() < all.len() {
-                    return text;
-                }
-                Self::Struct(all.into_iter().map(|it| (it.number, it.name, inner(it.type_oid, it.typmod))).collect())
+                let fields = attributes(ty).into_iter().map(|it| (it.number, it.name, inner(it.type_oid, it.typmod)));
+                let shape = Self::Struct(fields.collect());
+                // Iceberg has no empty struct, and finds each field by its path.
+                let paths = shape.paths("");
+                if paths.len() > 1 && HashSet::<&String>::from_iter(&paths).len() == paths.len() { shape } else { text }
             }
             _ => column_type(ty, typmod).map_or(text, Self::Scalar),
         }

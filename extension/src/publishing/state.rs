@@ -16,15 +16,15 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     definition::{Choices, Definition, Output},
-    output::number_in,
+    output::{number_in, virtual_expression},
 };
+use crate::catalog::real_tables::is_real_table;
 use crate::pg::{
     catalog,
     handles::{Rel, Stored as _},
     io,
     tree::Builder,
 };
-use crate::{catalog::real_tables::is_real_table, deparse::table_rows};
 
 /// An element of the result of `coldfront._tables_to_export()`.
 #[derive(Deserialize)]
@@ -41,6 +41,8 @@ pub struct Job {
     pub is_visible: bool,
     /// The previous step has left rows to export.
     pub is_building: bool,
+    /// A lock on the table counts as its failure, instead of holding up the step.
+    pub fails_if_locked: bool,
     /// No file with a deleted row may stay.
     pub must_purge: bool,
     /// The data files that are damaged, or whose delete files are.
@@ -101,10 +103,10 @@ fn file_of(leaf: Rel<'_>) -> [u32; 2] {
     leaf.read(|entry| [entry.rd_locator.spcOid.to_u32(), entry.rd_locator.relNumber.to_u32()])
 }
 
-fn expression_of(leaf: Rel<'_>, virtual_column: i16) -> String {
+fn expression_of(tables: (Rel<'_>, Rel<'_>), virtual_column: &str) -> String {
     // SAFETY: the expression lives in the current memory context, and only its text leaves this function.
     unsafe {
-        let expression = table_rows::generation_expression(Builder::current(), leaf, virtual_column);
+        let expression = virtual_expression(Builder::current(), tables, virtual_column);
         catalog::text(pgrx::pg_sys::nodeToString(expression.as_ptr().cast()))
     }
 }
@@ -127,7 +129,12 @@ impl Heap {
 
 impl Leaf {
     /// Returns the state with which a step begins. It keeps as much of the `former` one as still describes the exported rows.
-    pub fn next(former: Option<Self>, leaf: Rel<'_>, outputs: &[Output], (position, xmax): (u64, u64)) -> Self {
+    pub fn next(
+        former: Option<Self>,
+        (root, leaf): (Rel<'_>, Rel<'_>),
+        outputs: &[Output],
+        (position, xmax): (u64, u64),
+    ) -> Self {
         let writers = catalog::writers_of_columns(leaf.oid()).flat_map(|writer| writer.into_inner().to_le_bytes());
         let mut next = Self {
             relation: leaf.oid().to_u32(),
@@ -145,7 +152,7 @@ impl Leaf {
                 (output.field["id"].to_string(), leaf.descriptor().column(number_in(leaf, &output.name)));
             let origin = match attribute.is_stored() {
                 true => attribute.attnum.to_string(),
-                false => expression_of(leaf, attribute.attnum),
+                false => expression_of((root, leaf), &output.name),
             };
             has_same_values &= former.as_ref().is_some_and(|former| match former.fields.get(&id) {
                 Some(known) => *known == origin,

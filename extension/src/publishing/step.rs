@@ -38,6 +38,7 @@ const STEP_TIME: Duration = Duration::from_secs(4);
 /// does one of the others, because the former may use up every step.
 const LEAST_TIME: Duration = Duration::from_millis(500);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+const BUSY_HINT: &str = "The refresh continues when its transaction has ended.";
 /// These errors are no fault of the table. For example, REINDEX has locked the index of its TOAST table, or its cutoff has been
 /// lowered since the snapshot.
 const CONFLICTS: [&str; 3] = [LOCK_NOT_AVAILABLE, sqlstate::SERIALIZATION_FAILURE, "40P01"];
@@ -51,13 +52,18 @@ pub fn run(url: &str) -> Result<pg_sys::TimestampTz> {
     let (location, position) = (Location::new(url)?, xact::flush_wal());
     // A rewrite between the snapshot and the lock would show an empty table.
     let mut trees = BTreeMap::new();
-    for Job { relation, .. } in state::jobs(url) {
-        trees.insert(relation, lock_tree(relation.into())?);
+    let mut left_out = Vec::new();
+    for job in state::jobs(url) {
+        match lock_tree(job.relation.into()) {
+            Some(tree) => drop(trees.insert(job.relation, tree)),
+            None => left_out.push(give_way(&job).map(|()| job.id)?),
+        }
     }
     let (time, snapshot) = (xact::now(), RegisteredSnapshot::latest());
     // A cutoff that is read from now on is high enough for the snapshot.
     inval::accept();
-    let jobs = state::jobs(url);
+    let mut jobs = state::jobs(url);
+    jobs.retain(|job| !left_out.contains(&job.id));
     if let Some(job) = jobs.iter().find(|job| trees.get(&job.relation) != Some(&tree_of(job.relation.into()))) {
         return Err(busy(job.relation.into()));
     }
@@ -85,17 +91,27 @@ pub fn run(url: &str) -> Result<pg_sys::TimestampTz> {
             Spi::run_with_args("SELECT coldfront._end_export($1, $2)", &[job.id.into(), JsonB(json!(outcome)).into()])
         };
         // SAFETY: only the tables of the state keep anything of this work.
-        let recorded = match unsafe { in_temporary_context(|| subxact::attempt_with_report(export)) } {
-            Ok(recorded) => recorded,
-            Err(failure) if CONFLICTS.contains(&&*failure.sqlstate) => return Err(busy(job.relation.into())),
-            Err(failure) => {
-                let arguments = [job.id.into(), failure.sqlstate.into(), failure.message.into(), failure.hint.into()];
-                Spi::run_with_args("SELECT coldfront._fail_export($1, $2, $3, $4)", &arguments)
-            }
-        };
-        recorded.expect("the query is valid");
+        match unsafe { in_temporary_context(|| subxact::attempt_with_report(export)) } {
+            Ok(recorded) => recorded.expect("the query is valid"),
+            Err(failure) if CONFLICTS.contains(&&*failure.sqlstate) => give_way(job)?,
+            Err(failure) => fail(job, &failure.sqlstate, &failure.message, failure.hint.as_deref()),
+        }
     }
     Ok(time)
+}
+
+fn fail(job: &Job, sqlstate: &str, message: &str, hint: Option<&str>) {
+    let arguments = [job.id.into(), sqlstate.into(), message.into(), hint.into()];
+    Spi::run_with_args("SELECT coldfront._fail_export($1, $2, $3, $4)", &arguments).expect("the query is valid");
+}
+
+/// Handles a table that another statement has locked. An error ends the whole step.
+fn give_way(job: &Job) -> Result<()> {
+    if !job.fails_if_locked {
+        return Err(busy(job.relation.into()));
+    }
+    fail(job, LOCK_NOT_AVAILABLE, "another statement has locked it", Some(BUSY_HINT));
+    Ok(())
 }
 
 /// Returns a table and its descendants, except for the temporary ones.
@@ -108,8 +124,8 @@ fn tree_of(root: Oid) -> Vec<Oid> {
     all
 }
 
-fn lock_tree(root: Oid) -> Result<Vec<Oid>> {
-    let lock = |relation: Oid| locks::try_relation_to_read(relation).then_some(()).ok_or_else(|| busy(root));
+fn lock_tree(root: Oid) -> Option<Vec<Oid>> {
+    let lock = |relation: Oid| locks::try_relation_to_read(relation).then_some(());
     lock(root)?;
     let tree = tree_of(root);
     for relation in &tree {
@@ -117,12 +133,12 @@ fn lock_tree(root: Oid) -> Result<Vec<Oid>> {
         let parts = is_real_table(*relation).then(|| Table::find(*relation)).flatten();
         parts.iter().flat_map(|table| [table.foreign_table, table.delta]).flatten().try_for_each(lock)?;
     }
-    Ok(tree)
+    Some(tree)
 }
 
 fn busy(table: Oid) -> Error {
     let message = format!("coldfront: another statement has locked {}", catalog::qualified_name(table));
-    Error::refused(LOCK_NOT_AVAILABLE, message, "The refresh continues when its transaction has ended.")
+    Error::refused(LOCK_NOT_AVAILABLE, message, BUSY_HINT)
 }
 
 /// Returns the relations of a tree that store rows, or an error if one of them cannot be compared.

@@ -61,7 +61,7 @@ pub fn export(
     let had_cold_rows = former.leaves.iter().any(|leaf| leaf.is_real);
     let mut known: HashMap<_, _> = former.leaves.into_iter().map(|leaf| (leaf.relation, leaf)).collect();
     let moment = (context.position, xact::widened(context.snapshot.xmax()).cast_unsigned());
-    let next = |leaf: &Rel<'_>| Leaf::next(known.remove(&leaf.oid().to_u32()), *leaf, &plan.outputs, moment);
+    let next = |leaf: &Rel<'_>| Leaf::next(known.remove(&leaf.oid().to_u32()), (root, *leaf), &plan.outputs, moment);
     let leaves: Vec<_> = relations.iter().map(next).collect();
     // Merges begin only with a refresh, so that it comes to an end.
     let doomed = [&job.damaged[..], if job.is_building { &[] } else { &former.merges[..] }].concat();
@@ -85,7 +85,7 @@ pub fn export(
     export.drop_files(|file| doomed.contains(&file.name));
     let (mut definition, mut filled) = (plan.definition.clone(), former.filled);
     clock.excuse(start);
-    let (exported, gone, mut remaining_rows) = export.compare(&plan, relations, pages, clock)?;
+    let (exported, gone, mut remaining_rows) = export.compare(&plan, (root, relations), pages, clock)?;
     match exported {
         Exported::Files(written) => {
             filled.extend(written.iter().filter(|_| remaining_rows > 0).map(|(file, _)| file.name.clone()));
@@ -144,7 +144,7 @@ impl Export<'_> {
     fn compare(
         &mut self,
         plan: &Plan,
-        relations: &[Rel<'_>],
+        (root, relations): (Rel<'_>, &[Rel<'_>]),
         mut pages: HashMap<Oid, RoaringTreemap>,
         clock: Clock,
     ) -> Result<(Exported, Rows, u64)> {
@@ -161,7 +161,7 @@ impl Export<'_> {
             let lake = if leaf.is_real { Lake::of(table)? } else { None };
             // SAFETY: the step has admitted only relations with heap's format, and the projection is that of this one.
             Unprivileged::enter_for(table, |token| unsafe {
-                let projection = Projection::new(table, &plan.outputs, token);
+                let projection = Projection::new((root, table), &plan.outputs, token);
                 // The cold rows come first, because they are less likely to change during a long build.
                 if let Some(lake) = &lake {
                     let cold = Cold { table, lake, snapshot };

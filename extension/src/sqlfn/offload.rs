@@ -18,7 +18,10 @@ use crate::{
     error::{Error, OrRaise, Result},
     pg::{call::Call, privilege},
     txn,
-    worker::on_request::{self, as_superuser},
+    worker::{
+        on_request::{self, as_superuser},
+        publishing,
+    },
 };
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -53,10 +56,21 @@ fn offload(
             ]
         };
         const QUERY: &str = "SELECT coldfront._set_offload_policy($1, $2::pg_catalog.regclass, $3, $4, $5, $6, $7)";
-        match as_superuser(|| Spi::get_one_with_args::<TimestampWithTimeZone>(QUERY, &policy()))? {
-            Some(changed_at) => carry_out(table, changed_at).and_then(|()| publish_tables(caller, table, publish)),
-            None => Ok(()),
+        const PUBLISH: &str = "SELECT coldfront._publish_offloaded($1, $2::pg_catalog.regclass, $3)";
+        let record = || {
+            let Some(changed_at) = Spi::get_one_with_args::<TimestampWithTimeZone>(QUERY, &policy())? else {
+                return Ok(None);
+            };
+            let requests = Spi::get_one_with_args::<JsonB>(PUBLISH, &[caller.into(), table.into(), publish.into()])?;
+            Ok(Some((changed_at, requests)))
+        };
+        let Some((changed_at, requests)) = as_superuser(record)? else { return Ok(()) };
+        let requests = Vec::from_iter(requests.iter().flat_map(|all| all.0.as_array()).flatten());
+        if !requests.is_empty() {
+            publishing::announce(Some(Duration::ZERO));
         }
+        carry_out(table, changed_at)?;
+        requests.into_iter().try_for_each(super::publishing::await_refresh)
     });
 }
 
@@ -85,13 +99,6 @@ fn carry_out(table: Option<pg_sys::Oid>, changed_at: TimestampWithTimeZone) -> R
     }
     renew_lists()?;
     as_superuser(|| Spi::run_with_args("SELECT coldfront._report_offloading($1::pg_catalog.regclass)", &[table.into()]))
-}
-
-fn publish_tables(caller: pg_sys::Oid, table: Option<pg_sys::Oid>, every: Option<Interval>) -> Result<()> {
-    const QUERY: &str = "SELECT coldfront._publish_offloaded($1, $2::pg_catalog.regclass, $3)";
-    let requests =
-        as_superuser(|| Spi::get_one_with_args::<JsonB>(QUERY, &[caller.into(), table.into(), every.into()]))?;
-    requests.iter().flat_map(|all| all.0.as_array()).flatten().try_for_each(super::publishing::await_refresh)
 }
 
 /// Waits until `find` returns no process.

@@ -91,7 +91,10 @@ fn refresh(steps: Steps, url: &str) -> Option<()> {
     let mut phase = Some("survey".to_owned());
     while let Some(current) = phase.take() {
         let arguments = || [url.into(), current.as_str().into()];
-        match steps.run(|| Spi::get_one_with_args("SELECT coldfront._run_refresh_phase($1, $2)", &arguments()))? {
+        match steps
+            .run(|| Spi::get_one_with_args::<String>("SELECT coldfront._run_refresh_phase($1, $2)", &arguments()))?
+        {
+            Ok(Some(next)) if next == "busy" => return None,
             Ok(next) => phase = next,
             // The function cannot catch a timeout.
             Err(cause) => {

@@ -82,6 +82,26 @@ DROP INDEX by_rows_gin;
 CALL compare($$SELECT * FROM @ WHERE ts < '2021-02-01' ORDER BY ts DESC LIMIT 3$$, '{by_rows, by_partitions}');
 EXPLAIN (ANALYZE, VERBOSE) SELECT * FROM by_rows WHERE id = 3 \g /dev/null
 
+-- A heap's rows go to the engine a page at a time. The repetitions find its ranges, send them, and take them from the cache.
+CREATE TABLE paged AS SELECT i % 20 AS id, nullif(i % 7, 0) AS n, 'kind ' || i % 3 AS kind, jsonb_build_object('a', i % 4) AS doc
+                        FROM generate_series(1, 12000) AS i;
+VACUUM (FREEZE, ANALYZE) paged;
+SET coldfront.force_plan = 'engine';
+DO $$
+DECLARE
+    report constant text := 'SELECT v, sum(n), max(doc ->> ''a'') FROM paged JOIN @ USING (id)
+                              WHERE n > 1 AND kind IN (''kind 1'', ''kind 2'') GROUP BY v';
+    plan text;
+BEGIN
+    FOR run IN 1 .. 4 LOOP
+        CALL compare(report, '{decoupled}');
+    END LOOP;
+    EXECUTE 'EXPLAIN (ANALYZE, FORMAT JSON) ' || replace(report, '@', 'decoupled') INTO plan;
+    ASSERT plan ~ '"Heap Pages Cached": [1-9]', format('no page has come from the cache: %s', plan);
+END
+$$;
+RESET coldfront.force_plan;
+
 -- The callbacks of the table and of its indexes that write, in a subtransaction and with predicate locks.
 CALL compare($$UPDATE @ SET v = v + 1 WHERE id IN (7, 17) AND ts < '2022-01-01' RETURNING *$$);
 BEGIN ISOLATION LEVEL SERIALIZABLE;

@@ -16,9 +16,9 @@ pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TYPES = """flag boolean, small smallint, f4 real, f8 float8, amount numeric(12,2), exact numeric, padded char(5), doc jsonb, address inet, span interval,
            day date, at time, local timestamp(3), bin bytea, key uuid, tags text[], numbers int[], "it's" text,
-           loose bpchar, pads char(5)[], addresses inet[], during tstzrange, exacts numeric[]"""
+           loose bpchar, pads char(5)[], addresses inet[], during tstzrange, exacts numeric[], price money, prices money[]"""
 VALUES = """true, 1, 1.5, 2.5, 3.25, 1e-18, 'ab', '{"a": 1}', '10.0.0.1', '1 day', '2020-01-01', '12:00', '2020-01-01 12:00:00.5', 'x', md5('')::uuid,
-            '{a,NULL}', '{1,2}', 'größe', 'ab  ', '{ab}', '{10.0.0.1}', '[2020-01-01,)', '{10,9.5}'"""
+            '{a,NULL}', '{1,2}', 'größe', 'ab  ', '{ab}', '{10.0.0.1}', '[2020-01-01,)', '{10,9.5}', '12.34', '{0.05}'"""
 
 
 class Site:
@@ -86,6 +86,7 @@ def test_both_tiers_have_the_same_values(site):
     site.create_view("public.types")
     cold, empty, hot, timeless = (row[1:] for row in site.query("SELECT * FROM types ORDER BY ts"))
     assert (cold, empty) == (hot, timeless) and None not in cold
+    assert cold[-2:] == ["12.34", ["0.05"]]
 
     for change, rows in [("INSERT INTO types VALUES ('2019-01-01')", 5), ("DELETE FROM types WHERE ts = '2019-01-01'", 4)]:
         site.db.execute(change)

@@ -143,8 +143,16 @@ pub fn in_report<T>(share: Share, f: impl FnOnce() -> T) -> T {
 
 /// Whether a cancellation with this message comes from the deadline of [`in_report`].
 pub fn has_ended_report(message: &str) -> bool {
-    let is_overrun = CAUSES[usize::from(HAS_OVERRUN) - 1].0.to_bytes() == message.as_bytes();
-    REPORT_SHARE.get().is_some() && (is_overrun || message.ends_with(BARRED))
+    REPORT_SHARE.get().is_some() && is_overrun(message)
+}
+
+/// Whether a cancellation with this message comes from the deadline. If so, the transaction may go on with other tables.
+pub fn take_overrun(message: &str) -> bool {
+    is_overrun(message).then(end_transaction).is_some()
+}
+
+fn is_overrun(message: &str) -> bool {
+    CAUSES[usize::from(HAS_OVERRUN) - 1].0.to_bytes() == message.as_bytes() || message.ends_with(BARRED)
 }
 
 pub fn timeout() -> Duration {

@@ -48,9 +48,24 @@ pub fn is_sorted_cursor(root: Tree<PlannerInfo>) -> bool {
 pub fn is_expected(root: Tree<PlannerInfo>) -> bool {
     let query = root.query();
     (query.limit_count().is_some() || is_sorted_cursor(root))
-        && !query.has_aggs()
-        && query.group_clause().is_empty()
+        && (!query.has_aggs() && query.group_clause().is_empty() || has_streaming_groups(root))
         && (!query.has_window_funcs() || has_streaming_window(root))
+}
+
+/// Whether a query returns the first few rows of a table in the order of its primary key, and groups them only to aggregate
+/// what each is joined to. That is how ORMs add counts to a page.
+pub fn has_streaming_groups(root: Tree<PlannerInfo>) -> bool {
+    let query = root.query();
+    // The parser records the key if it lets other columns stand outside of GROUP BY.
+    !query.constraint_deps().is_empty()
+        && query.limit_count().is_some()
+        && root.tuple_fraction() <= TOP_N_ROWS_MAX
+        && !query.sort_clause().is_empty()
+        && !(query.having_qual().is_some() || query.has_window_funcs())
+        && query.grouping_sets().is_empty()
+        && query.distinct_clause().is_empty()
+        // SAFETY: the planner has computed both lists before it looks for paths.
+        && unsafe { pg_sys::pathkeys_contained_in((*root.as_ptr()).sort_pathkeys, (*root.as_ptr()).group_pathkeys) }
 }
 
 /// Whether the only window of a query returns each row soon after it has read it, and in the final order, as for `lag()`.

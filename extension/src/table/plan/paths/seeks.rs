@@ -227,7 +227,9 @@ impl<'a> Scan<'a> {
         let is_filtered_by_join = self.prices.rel.joininfo().iter().any(|it| it.is_pushed_down());
         let needs_all = self.is_joined
             || is_filtered_by_join
-            || (summarizes(query) && !early_stop::has_streaming_window(root))
+            || (summarizes(query)
+                && !early_stop::has_streaming_window(root)
+                && !early_stop::has_streaming_groups(root))
             || (self.order.is_empty() && !root.query_pathkeys().is_empty());
         match root.limit_tuples() {
             _ if self.is_joined && self.is_test_of_existence() => Some(1.0),
