@@ -334,3 +334,17 @@ def test_no_bucket_lies_in_a_location(db, bucket_store):
     publish(db, location := bucket_store.new_bucket(), "t")
     for bucket in location, f"{location}/cold":
         fails(db, f"CALL coldfront.offload('{bucket}')", "22023")
+
+
+def test_a_dump_keeps_which_tables_were_named_or_withdrawn(site, db, bucket_store):
+    _, location = publish_without_v(db, bucket_store)
+    db.execute("CREATE TABLE named (id int)")
+    publish(db, location, "named")
+    db.execute("ALTER TABLE named ENABLE ROW LEVEL SECURITY")
+    publish(db, location)
+    db.execute("ALTER TABLE named DISABLE ROW LEVEL SECURITY")
+    with new_database(site.pg, name := f"db{next(_numbers)}") as copy:
+        site.pg.tool("psql", "-d", copy.info.dsn, "-v", "ON_ERROR_STOP=1", input=site.pg.tool("pg_dump", "-d", db.info.dsn).stdout)
+        found = copy.execute("SELECT table_name, owner IS NOT NULL, had_policies FROM coldfront.publish_table ORDER BY 1").fetchall()
+        assert found == [("facts", False, False), ("named", True, True)]
+    db.execute(f"DROP DATABASE {name} (FORCE)")

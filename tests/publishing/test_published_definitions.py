@@ -15,7 +15,7 @@ from conftest import SCRATCH
 from probe import fails
 from published import index_of, load, location_of, new_reader, publish
 from published_types import as_read, assert_rows, new_database
-from warehouse import metadata_file
+from warehouse import findings, metadata_file
 
 pytestmark = pytest.mark.coldfront
 HOURLY = "every => '1 hour'"
@@ -348,6 +348,8 @@ def test_an_omission_follows_a_renamed_table(place):
     db.execute(f"CREATE TABLE t AS SELECT 1 AS id, '{SECRET}' AS secret")
     publish(db, lake, "t", f"{HOURLY}, {OMIT}")
     db.execute("ALTER TABLE t RENAME TO renamed")
+    ((_, _, remedy),) = findings(db, "published")
+    assert remedy.startswith("Publish the table under its new name")
     publish(db, lake, "renamed")
     assert_rows(db, "renamed", "SELECT id FROM renamed")
     assert objects_with(lake, SECRET) == []

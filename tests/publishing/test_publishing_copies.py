@@ -396,7 +396,8 @@ def test_a_rehearsal_that_has_seen_its_original_run_does_not_succeed_it(site):
         await_marks(staging, 5)
         assert "still" in publish(staging, site.location)[-1]
         assert site.shown() == before
-        staging.execute("SELECT coldfront.take_over()")
+        publish(staging, site.location, more=TAKE_OVER)
+        staging.execute("DELETE FROM t WHERE id < 5")
         publish(staging, site.location)
         assert_whole(staging, None, "t")
 

@@ -9,7 +9,11 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
                ELSE format('%s is not refreshed at %s, because %s. %s', r.relation, t.url, r.trouble,
                            coalesce('Other engines read its rows of ' || date_trunc('second', r.refreshed_at),
                                     'It has no current snapshot for other engines')) END,
-           CASE WHEN coldfront._published_relation(t) IS NULL
+           CASE WHEN coldfront._published_relation(t) IS NULL AND t.choices <> '{}'
+                     AND EXISTS (SELECT FROM pg_class WHERE oid = coldfront._defining_relation(t))
+                    THEN 'Publish the table under its new name, and only then unpublish the former one, because that '
+                         'ends its choices in "types".'
+                WHEN coldfront._published_relation(t) IS NULL
                     THEN format('CALL coldfront.unpublish(%L, tables => %L);', t.url, ARRAY[r.relation])
                 -- Whoever runs a remedy should not thereby consent to what another role or a policy hides.
                 WHEN r.state = 'withdrawn'
@@ -24,7 +28,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_published() RETURNS TABLE (severity 
      WHERE reason IS NOT NULL AND NOT pg_is_in_recovery() AND coldfront._ordinary_caller() IS NULL
     UNION ALL
     SELECT 'warning', format('the objects at %s have not been removed yet, because %s', url, failure ->> 'message'),
-           'They go by themselves once this server is known to be their publisher. '
+           'They go once this server is known to be their publisher, at the latest after coldfront.take_over(). '
            || format('In a copy, run CALL coldfront.unpublish(%L, keep_objects => true).', url)
       FROM coldfront.publish_location AS l
      WHERE failure -> 'waits' = 'true' AND NOT pg_is_in_recovery() AND coldfront._ordinary_caller() IS NULL

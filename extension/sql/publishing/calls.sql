@@ -102,8 +102,8 @@ BEGIN
     FOR v_name IN SELECT format('%s.%I', coldfront._published_name(t), attname)
                     FROM coldfront.publish_table AS t JOIN pg_attribute ON attrelid = coldfront._published_relation(t)
                    WHERE id = ANY (p_tables) AND added_at = now() AND attnum > 0 AND NOT attisdropped
-                     AND v_found -> 'omitted_columns' -> coldfront._published_name(t) ? coldfront._column_digest(attname)
-    LOOP
+                     AND v_found -> 'omitted_columns' -> coldfront._published_name(t)
+                         ? coldfront._column_digest(attname) LOOP
         RAISE NOTICE 'coldfront: % is omitted, as it was by the former publisher', v_name;
         PERFORM coldfront._choose_types(p_caller, p_url, jsonb_build_object(v_name, 'omit'));
     END LOOP;
@@ -295,7 +295,8 @@ BEGIN
                                   coldfront._shown_error(v.schema_name, v.table_name, v_failure ->> 'message')) END;
     IF v_failure -> 'waits' = 'true' THEN
         RAISE WARNING 'coldfront: %', v_message
-            USING DETAIL = 'The refresh follows by itself once that is certain.', HINT = v_failure ->> 'hint';
+            USING DETAIL = 'The refresh follows by itself, unless another server has run beside this one.',
+                  HINT = v_failure ->> 'hint';
     ELSIF v_failure IS NOT NULL AND p_request ? 'is_lenient' THEN
         RAISE WARNING 'coldfront: %', v_message USING HINT = coalesce(v_failure ->> 'hint', 'Remove the cause.');
     ELSIF v_failure IS NOT NULL THEN

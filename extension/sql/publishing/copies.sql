@@ -36,7 +36,9 @@ CREATE OR REPLACE FUNCTION coldfront._why_publisher_waits(p coldfront.publish_lo
                      AND coldfront._awaits_marks()
                     THEN 'this server has only just started, and cannot know yet whether it is a clone' END
       -- To wait for take_over() only leaves readers behind, whereas a staging copy would give them other rows.
-      FROM coldfront._predecessor_seen_at(p_reads_marks => false, p_overlap => '0') AS seen;
+      FROM coldfront._predecessor_seen_at(p_reads_marks => false, p_overlap => CASE
+               WHEN p.named_on <> coldfront._server_id() AND p.pointed_by IS DISTINCT FROM coldfront._owner_id()
+               THEN interval '0' END) AS seen;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._take_over_advice(p_url text) RETURNS text
@@ -160,7 +162,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._claim_locations() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_dumped text[] := ARRAY(SELECT url FROM coldfront.publish_location WHERE named_on = 'unknown' AND root IS NULL);
+    v_dumped text[] := ARRAY(SELECT url FROM coldfront.publish_location
+                              WHERE named_on = 'unknown' AND root IS NULL AND mount IS NULL);
     v_url    text;
 BEGIN
     FOREACH v_url IN ARRAY v_dumped LOOP

@@ -44,7 +44,8 @@ CREATE OR REPLACE FUNCTION coldfront._dumped_locations() RETURNS SETOF jsonb
                    'choices', coldfront._present_choices(t, c.oid), 'is_offloaded', is_offloaded,
                    'columns', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
                                        AND NOT attisdropped AND choices <> '{}' ORDER BY attnum),
-                   'ignores_policies', ignores_policies, 'role', pg_get_userbyid(relowner)) ORDER BY id))
+                   'ignores_policies', ignores_policies, 'had_policies', had_policies, 'is_unnamed', owner IS NULL,
+                   'role', pg_get_userbyid(relowner)) ORDER BY id))
       FROM coldfront.publish_location AS l JOIN coldfront.publish_table AS t USING (url)
       JOIN pg_namespace AS n ON nspname = schema_name
       JOIN pg_class AS c ON (relnamespace, relname) = (n.oid, table_name) AND relowner = coalesce(owner, relowner)
@@ -84,11 +85,12 @@ BEGIN
     IF FOUND THEN
         -- A dump creates some materialized views only after the rows. Theirs is then the dumped owner, or the restorer.
         INSERT INTO coldfront.publish_table (url, schema_name, table_name, every, choices, ignores_policies,
-                                             is_offloaded, state, owner)
-        SELECT v_url, schema_name, table_name, justify_hours(every), choices, ignores_policies, is_offloaded,
-               coldfront._restored_state(dumped -> 'columns', c.oid),
-               coalesce(relowner, (SELECT oid FROM pg_roles WHERE rolname IN (dumped ->> 'role', current_user)
-                                    ORDER BY rolname = current_user LIMIT 1))
+                                             had_policies, is_offloaded, state, owner)
+        SELECT v_url, schema_name, table_name, justify_hours(every), choices, ignores_policies, had_policies,
+               is_offloaded, coldfront._restored_state(dumped -> 'columns', c.oid),
+               CASE WHEN dumped -> 'is_unnamed' = 'false' THEN coalesce(
+                   relowner, (SELECT oid FROM pg_roles WHERE rolname IN (dumped ->> 'role', current_user)
+                               ORDER BY rolname = current_user LIMIT 1)) END
           FROM jsonb_array_elements(NEW.location -> 'tables') AS dumped
          CROSS JOIN jsonb_populate_record(NULL::coldfront.publish_table, dumped) AS t
           LEFT JOIN pg_class AS c ON c.oid = coldfront._published_relation(t);

@@ -215,7 +215,9 @@ CREATE OR REPLACE FUNCTION coldfront._trino_columns(p_table regclass)
                            THEN '%s'
                        WHEN s.storage = 'VARCHAR' THEN coldfront._trino_decimal('%1$s') || ' AS %1$s'
                        ELSE 'transform(%1$s, n -> ' || coldfront._trino_decimal('n') || ') AS %1$s' END,
-                  coldfront._engine_ident(lake_name), trim_scale(10.0 ^ -scale(0::money::numeric)))
+                  coldfront._engine_ident(lake_name),
+                  -- The smallest amount of the currency, such as 0.01.
+                  regexp_replace(0::money::numeric::text, '0$', '1'))
       FROM coldfront._delta_columns(p_table, 0) AS c
       LEFT JOIN coldfront._trino_names(p_table) AS n ON n.name = c.name,
            coalesce(n.field, c.name::text) AS lake_name,
