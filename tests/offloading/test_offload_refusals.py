@@ -146,7 +146,9 @@ def test_a_copy_with_a_key_that_only_reads_says_what_protects_it(keyed_site, buc
         db.execute("SELECT coldfront._write_lists()")
         ((severity, problem, remedy),) = findings(db, "buckets")
         assert (severity, "could not leave its list" in problem) == ("warning", True)
-        db.execute(remedy)
+        # Production gets this warning after a brief outage too, so its remedy must not be a statement to paste.
+        assert remedy.startswith("If this lasts")
+        offload(db, None)
         assert stub_files(copy) == {}
         assert differences(db, "facts") == []
 
