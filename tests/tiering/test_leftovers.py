@@ -314,3 +314,9 @@ def test_the_partitions_of_a_row_tiered_partition_keep_its_period(db):
     fails(db, PASS, "55000")
     assert db.execute("TABLE expired UNION ALL TABLE early UNION ALL TABLE late").rowcount == 2
     db.execute("DROP TABLE above")
+
+
+def test_a_tiered_partition_is_dropped_without_a_warning(db):
+    db.execute(f"{EVENTS}; {TIER.format('rows')}")
+    db.execute(PASS)
+    assert told(db, "DROP TABLE early") == ""

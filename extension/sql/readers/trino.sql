@@ -295,6 +295,8 @@ BEGIN
       FROM coldfront._trino_columns(v_table);
     IF coldfront._has_inheritance_children(v_table) THEN
         RETURN '-- There is no view, because the table has inheritance children.';
+    ELSIF EXISTS (SELECT FROM coldfront._entry_policy(p_entry.iceberg_table) WHERE bucket IS NOT NULL) THEN
+        RETURN '-- There is no view, because Trino cannot read offloaded files. Publish the table instead.';
     ELSIF v_is_tiered AND (coldfront._table(p_entry)).time_column = 'xmin' THEN
         RETURN '-- There is no view, because the table has no time column that separates its hot and cold rows.';
     ELSIF NOT v_is_tiered AND coldfront._pending_defaults(p_entry, NULL) IS NOT NULL THEN

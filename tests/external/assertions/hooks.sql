@@ -83,8 +83,8 @@ CALL compare($$SELECT * FROM @ WHERE ts < '2021-02-01' ORDER BY ts DESC LIMIT 3$
 EXPLAIN (ANALYZE, VERBOSE) SELECT * FROM by_rows WHERE id = 3 \g /dev/null
 
 -- A heap's rows go to the engine a page at a time. The repetitions find its ranges, send them, and take them from the cache.
-CREATE TABLE paged AS SELECT i % 20 AS id, nullif(i % 7, 0) AS n, 'kind ' || i % 3 AS kind, jsonb_build_object('a', i % 4) AS doc
-                        FROM generate_series(1, 12000) AS i;
+CREATE TABLE paged AS SELECT i % 20 AS id, nullif(i % 7, 0) AS n, 'kind ' || i % 3 AS kind, jsonb_build_object('a', i % 4) AS doc,
+                             repeat('x', 1800) AS filler FROM generate_series(1, 2400) AS i;
 VACUUM (FREEZE, ANALYZE) paged;
 SET coldfront.force_plan = 'engine';
 DO $$

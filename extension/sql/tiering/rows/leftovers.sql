@@ -94,6 +94,8 @@ BEGIN
           FROM pg_event_trigger_ddl_commands() AS d, pg_partition_ancestors(d.objid) AS t (relation),
                coldfront._lifecycle_of(t.relation) AS l, coldfront._left_out_partitions(t.relation, d.objid) AS o
          WHERE d.classid = 'pg_class'::regclass AND l.time_column IS NOT NULL
+           -- _save_definition() gives a table such a name while it is being dropped.
+           AND o.leaf::text !~ '\.coldfront_[0-9a-f]{32}$'
          LIMIT 10
     LOOP
         RAISE WARNING 'coldfront: %', v_found.problem USING HINT = replace(v_found.remedy, '-- ', '');
