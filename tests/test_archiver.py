@@ -26,6 +26,7 @@ def register(archiver: Archiver, name: str, *more: str, code: int = 0):
     return archiver.call("register", "--table", name, *options, code=code)
 
 
+@pytest.mark.slow
 def test_months_move_and_nothing_changes_for_readers(db, schema, archiver):
     name = make(db, schema, "events", [-4, -3, -2, -1, 0])
     before = content(db, name)
@@ -67,6 +68,7 @@ def test_names(db, schema, archiver, table):
     assert db.execute(f"SELECT count(*) FROM {name}").fetchone() == (0,), "the hot table has its name back"
 
 
+@pytest.mark.slow
 def test_an_empty_partition(db, schema, archiver):
     name = make(db, schema, "t", [-3, -2], rows=0)
     register(archiver, name)
@@ -111,6 +113,7 @@ def test_registration_refuses_by_name(db, schema, archiver, what):
     assert db.execute("SELECT count(*) FROM coldfront.partition_config WHERE schema_name = %s", [schema]).fetchone() == (0,)
 
 
+@pytest.mark.slow
 def test_registration_refuses_lifecycles_that_do_not_fit(db, schema, archiver):
     name = make(db, schema, "t", [-3], rows=3)
     for options, word in [
@@ -143,6 +146,7 @@ def test_registration_refuses_lifecycles_that_do_not_fit(db, schema, archiver):
     assert "only in case" in register(archiver, other, code=1).stderr
 
 
+@pytest.mark.slow
 def test_what_depends_on_the_table_comes_along(db, schema, archiver):
     name = make(db, schema, "t", [-3, 0], "id bigint NOT NULL, ts timestamptz NOT NULL, v text DEFAULT 'none', d float8, n numeric(12,3), s serial", rows=20)
     role = f"{schema}_reader"
@@ -168,6 +172,7 @@ def test_what_depends_on_the_table_comes_along(db, schema, archiver):
     assert db.execute(f"SELECT v, s FROM {name} WHERE id = 1000").fetchone() == ("none", 41)
 
 
+@pytest.mark.slow
 def test_generated_and_identity_columns(db, schema, archiver):
     loud = f"CREATE OR REPLACE FUNCTION {schema}.loud(text) RETURNS text LANGUAGE sql IMMUTABLE AS $$ SELECT upper($1) || '{{}}' $$"
     db.execute(loud.format(""))
@@ -252,6 +257,7 @@ def test_changes_during_an_export_are_replayed(db, schema, archiver):
     assert left_overs(db, schema) == []
 
 
+@pytest.mark.slow
 def test_a_partition_is_written_during_an_export_whatever_its_columns_are_called(db, schema, archiver):
     """Words that only PL/pgSQL keeps for itself, words of SQL, quotes and dollars."""
     words = ["coldfront sign", "coldfront net", "c1", "generate_series", "filename", "begin", "by", "declare", "execute", "foreach", "if", "loop", "strict", "while", "old", "new", "select", "Case", "a b", 'q"uote', "$body$", "$f$", "d.ot", "%1$s", "back\\slash", "x" * 63]
@@ -351,6 +357,7 @@ def test_what_a_killed_archiver_waits_for_in_the_server_ends(db, stack, schema, 
     assert len(content(db, name)) == 20
 
 
+@pytest.mark.slow
 def test_a_truncate_during_an_export(db, schema, archiver):
     name = make(db, schema, "t", [-3], rows=300)
     register(archiver, name)
@@ -361,6 +368,7 @@ def test_a_truncate_during_an_export(db, schema, archiver):
     assert content(db, name) == []
 
 
+@pytest.mark.slow
 def test_two_archivers_do_no_harm(db, schema, archiver):
     name = make(db, schema, "t", [-3], rows=50)
     before = content(db, name)
@@ -401,7 +409,7 @@ def test_premake_goes_by_range_and_heals(db, schema, archiver):
     assert "made" not in archiver.run(name).stderr
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("period, unit", [("weekly", "week"), ("daily", "day"), ("hourly", "hour")])
 def test_other_periods(db, schema, archiver, period, unit):
     name = f"{schema}.t"
@@ -445,6 +453,7 @@ def test_time_ordered_ids(db, schema, archiver, scheme, kind):
     db.execute(f"INSERT INTO {schema}._t SELECT {key.format('now()')}::{kind}, 'now'")
 
 
+@pytest.mark.slow
 def test_a_two_level_tree(db, schema, archiver):
     name = f"{schema}.t"
     db.execute(f"CREATE TABLE {schema}.regions (code text); INSERT INTO {schema}.regions VALUES ('eu'), ('us'), ('a, b')")
@@ -472,6 +481,7 @@ def test_a_two_level_tree(db, schema, archiver):
     assert cutoff(db, schema, "t").startswith(bound(db, -3))
 
 
+@pytest.mark.slow
 def test_a_lifecycle_goes_with_its_table(db, schema, archiver):
     """A table that is not tiered yet may be dropped, alone or with others; one whose drop is undone keeps its lifecycle."""
     for table in ("t", "u"):
@@ -672,6 +682,7 @@ def test_an_empty_table_of_somebody_else_is_no_left_over(db, schema, archiver):
     assert len(content(db, name)) == 40
 
 
+@pytest.mark.slow
 def test_rows_where_nobody_reads_them_are_kept_and_told(db, schema, archiver):
     name = make(db, schema, "t", [-3, 0], rows=20)
     register(archiver, name)
@@ -690,6 +701,7 @@ def test_rows_where_nobody_reads_them_are_kept_and_told(db, schema, archiver):
     assert db.execute(f"SELECT to_regclass('{schema}.p99_t')").fetchone() == (None,)
 
 
+@pytest.mark.slow
 def test_detached_partitions_that_somebody_dropped_are_forgotten(db, schema, archiver):
     name = make(db, schema, "t", [-3, 0], rows=20)
     register(archiver, name)
@@ -797,6 +809,7 @@ def test_the_command_line(db, schema, archiver, tmp_path):
     archiver.call("remove", "--table", name)
 
 
+@pytest.mark.slow
 def test_serve(db, schema, archiver, tmp_path):
     name = make(db, schema, "t", [-3], rows=5)
     for argv, word in [(("--schedule", "never"), "cron"), (("--schedule", "0 0 4 * * 1"), "Mon"), (("--schedule", "* * * * * *", "--time-zone", "Mars"), "time zone"), ((), "schedule")]:

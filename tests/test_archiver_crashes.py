@@ -120,7 +120,7 @@ def twins_for(stack, tmp_path, *words: str) -> tuple[Archiver, Twins]:
     return archiver, twins
 
 
-@pytest.mark.slow(keep=["appended-archiver", "exported-archiver", "verifying-archiver", "locked-archiver", "converting-backend", "purged-engine", "exporting-postmaster", "dropping-store"])
+@pytest.mark.slow(keep=["appended-archiver"])
 @pytest.mark.parametrize("point, victim", CASES)
 def test_a_crash_of(own_stack, tmp_path, point, victim):
     archiver, twins = twins_for(own_stack, tmp_path, point, victim)
@@ -135,6 +135,7 @@ def test_a_crash_of(own_stack, tmp_path, point, victim):
     finish(archiver, twins)
 
 
+@pytest.mark.slow
 def test_a_restore_of_what_a_killed_pass_did_not_drop(own_stack, tmp_path):
     archiver, twins = twins_for(own_stack, tmp_path, "undropped")
     archiver.pause_at("cut_over", "run", "--table", twins.name).kill()

@@ -221,6 +221,7 @@ def without_timeout(db: psycopg.Connection) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_cancel_again_and_again(pg, db, watcher):
     """A cancel that comes at any moment leaves the session in step with the engine."""
     for milliseconds in (0, 1, 2, 5, 10, 20, 40, 80, 160):
@@ -317,7 +318,7 @@ def sessions() -> int:
         return json.load(answer)["sessions"]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("sql", [COMPUTES, READS, FROM_HEAP, IN_ENGINE, UPDATES])
 def test_terminate(pg, watcher, db, sql):
     known, objects = sessions(), lake.objects("", pg.environment())

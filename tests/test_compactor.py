@@ -72,6 +72,7 @@ def same_everywhere(db: psycopg.Connection, env: dict, table: str) -> None:
     strictly_valid(env, "cp", table)
 
 
+@pytest.mark.slow
 def test_compaction_merges_files_and_applies_deletes(db, env, table, compactor):
     fragment(db, table)
     before = Shape(env, "cp", table)
@@ -131,6 +132,7 @@ def test_expiry_removes_what_only_old_snapshots_needed(db, env, table, compactor
     same_everywhere(db, env, table)
 
 
+@pytest.mark.slow
 def test_expiry_retains_the_last(db, env, table, compactor):
     for at in range(5):
         both(db, table, f"INSERT INTO {{}} VALUES ({at}, 'v', NULL, NULL)")

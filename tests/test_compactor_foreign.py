@@ -203,6 +203,7 @@ def test_equality_deletes(db, env, make, compactor):
     assert after.delete_files == 0 and sorted(((str(r[0]), r[2]) for r in after.rows()), key=repr) == expected
 
 
+@pytest.mark.slow
 def test_equality_deletes_of_one_partition(db, env, make, compactor):
     name, table = make(PLAIN, PartitionSpec(PartitionField(2, 1000, IdentityTransform(), "k")))
     for at in range(6):
@@ -214,6 +215,7 @@ def test_equality_deletes_of_one_partition(db, env, make, compactor):
     assert after.delete_files == 0 and sorted(((str(r[0]), r[2]) for r in after.rows()), key=repr) == expected
 
 
+@pytest.mark.slow
 def test_an_equality_delete_during_the_rewrite_still_applies(stack, db, env, make, compactor):
     name, table = make(PLAIN)
     for at in range(6):
@@ -294,6 +296,7 @@ def test_format_versions_that_are_not_written_are_refused_by_name(env, make, com
     assert "format version 1" in refused.stderr and name in refused.stderr
 
 
+@pytest.mark.slow
 def test_equality_deletes_of_a_partition_whose_column_was_promoted(db, env, make, compactor):
     """Old manifests say integer 0, the delete's says long 0: one partition."""
     name, table = make(PLAIN, PartitionSpec(PartitionField(2, 1000, IdentityTransform(), "k")))
@@ -311,7 +314,7 @@ def test_equality_deletes_of_a_partition_whose_column_was_promoted(db, env, make
     assert sorted(((str(r[0]), r[2]) for r in after.rows()), key=repr) == expected
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["position", "equality"])
 def test_a_rollback_during_a_rewrite_holds(stack, db, env, make, compactor, kind):
     """The rows whose deletes were applied are there again, and the merged file lacks them."""
@@ -379,6 +382,7 @@ def test_partitions_by_two_columns_of_one_numeric_type_are_compacted(env, make, 
     assert after.summary()["total-data-files"] == "1" and after.rows() == [(decimal.Decimal("99999.99"),) * 2] * 5
 
 
+@pytest.mark.slow
 def test_what_a_branch_retains_is_kept(env, make, compactor):
     """A commit moves the main branch and leaves its retention as it is."""
     name, table = make(PLAIN)

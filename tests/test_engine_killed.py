@@ -246,6 +246,7 @@ def test_a_write_while_it_stages(pg, gates, db, statement, request_held):
     next_statement_works(db, max(killed, running.ended))
 
 
+@pytest.mark.slow
 def test_a_commit_that_the_catalog_did_not_get(pg, gates, db):
     gates.catalog.answer(b"transactions/commit", 503)
     gates.catalog.hold(b"transactions/commit")
@@ -262,6 +263,7 @@ def test_a_commit_that_the_catalog_did_not_get(pg, gates, db):
     next_statement_works(db, max(killed, running.ended))
 
 
+@pytest.mark.slow
 def test_a_commit_whose_answer_nobody_heard(pg, gates, watcher):
     """The catalog has applied it, so its objects may not be touched, and the client is told that the outcome is unknown."""
     left = left_over(pg)
@@ -314,6 +316,7 @@ def test_a_transaction_that_is_rolled_back(pg, db):
     next_statement_works(db, killed)
 
 
+@pytest.mark.slow
 def test_a_repeatable_read_transaction_does_not_change_what_it_sees(pg, db, watcher):
     create(watcher, "k", "seen", "id bigint")
     try:
@@ -338,6 +341,7 @@ def test_an_idle_session(pg, db):
     next_statement_works(db, killed)
 
 
+@pytest.mark.slow
 def test_an_idle_session_that_writes_next(pg, db, watcher):
     create(watcher, "k", "fresh", "id bigint")
     try:
@@ -352,7 +356,7 @@ def test_an_idle_session_that_writes_next(pg, db, watcher):
 # --- copies of the server
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("-R",)], ids=["backup", "standby"])
 def test_a_copy_leaves_the_objects_of_the_original_alone(pg, watcher, options):
     """It has the journals of transactions that were under way when it was made."""

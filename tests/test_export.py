@@ -102,6 +102,7 @@ def test_numbers_are_delta_encoded_unless_a_property_says_otherwise(db, stack, s
     assert heap in [tuple(row.values()) for row in read]
 
 
+@pytest.mark.slow
 def test_every_type_arrives(db, stack, schema, archiver):
     name = make(db, schema, "t", [-3, 0], ALL_TYPES, rows=0)
     db.execute(f"INSERT INTO {name} {VALUES.format(at=month(-3))}")
@@ -145,6 +146,7 @@ def test_row_groups_are_sorted_and_files_have_one_partition(db, stack, schema, a
         assert bounds["null_value_count"] == 0
 
 
+@pytest.mark.slow
 def test_a_partition_of_a_week_becomes_files_of_days(db, stack, schema, archiver):
     db.execute(f"CREATE TABLE {schema}.t ({'id bigint, ts timestamptz NOT NULL, v text'}) PARTITION BY RANGE (ts)")
     low, high = db.execute("SELECT date_trunc('week', now()) - interval '70 days', date_trunc('week', now()) - interval '63 days'").fetchone()

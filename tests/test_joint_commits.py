@@ -60,7 +60,7 @@ def to_hot(db: psycopg.Connection, name: str, rows: int = 3) -> str:
 MOVES = {"to cold": to_cold, "to hot": to_hot}
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("move", MOVES)
 def test_a_transaction_with_one_snapshot_reads_the_lake_of_its_time(db, other, name, move):
     """Whether it has read the lake before the move or comes to it afterwards, and however often."""
@@ -80,7 +80,7 @@ def test_a_transaction_with_one_snapshot_reads_the_lake_of_its_time(db, other, n
     assert db.execute(whole).fetchall() == other.execute(whole).fetchall() != after
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("move", MOVES)
 def test_a_cursor_comes_to_the_lake_late(db, other, name, move):
     before = db.execute(f"SELECT id, ts FROM {name} ORDER BY id").fetchall()
@@ -94,7 +94,7 @@ def test_a_cursor_comes_to_the_lake_late(db, other, name, move):
     db.execute("ROLLBACK")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", ["statement", "cursor", "transaction"])
 def test_a_row_that_is_copied_and_then_deleted(own_stack, db, other, name, reader):
     """In two transactions, of which one changes the lake alone: there is one copy at least at all times, and a reader sees one."""
@@ -124,6 +124,7 @@ def test_a_row_that_is_copied_and_then_deleted(own_stack, db, other, name, reade
     assert sorted(got) == before != sorted(db.execute(whole).fetchall())
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("own", ["UPDATE {b} SET v = 'x' WHERE id = -1", "SELECT FROM {b} WHERE id = 1 FOR UPDATE"])
 def test_a_cursor_is_not_moved_on_by_its_transaction(db, other, own):
     """It comes to the second table after its transaction has taken the write lock of that."""
@@ -162,7 +163,7 @@ def test_who_waited_compares_what_is_there_then(own_stack, db, other):
 SAME_ROW = "DELETE FROM {t} AS a USING {t} AS b WHERE a.id = b.id AND "
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change, statement, deleted",
     [
@@ -189,6 +190,7 @@ def test_rows_of_now_are_not_compared_with_old_ones(own_stack, db, other, name, 
     assert db.execute(f"SELECT count(*), count(*) FILTER (WHERE d < 0) FROM {name}").fetchone() == (left, 1)
 
 
+@pytest.mark.slow
 def test_a_row_that_became_cold_while_another_was_waited_for(own_stack, db, other, name):
     """As on a partitioned heap table, the statement cannot follow a row to another partition."""
     first = db.execute(f"SELECT min(id) FROM {name} WHERE ts >= '{bound(db, 0)}'").fetchone()[0]
@@ -407,6 +409,7 @@ def test_statements_that_lock_late_see_the_cutoff_they_waited_for(db, other, nam
     db.execute("DISCARD ALL")
 
 
+@pytest.mark.slow
 def test_a_snapshot_from_before_a_restore(db, other, name):
     """What came back to the heap is too young for it, and a plan for hot rows would not look into the lake: begin anew."""
     schema, table = name.split(".")
@@ -550,7 +553,7 @@ def test_a_cursor_does_not_see_later_changes_of_its_transaction(db, name, move, 
     db.execute("ROLLBACK")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("move", MOVES)
 def test_an_insert_before_the_first_read(db, other, name, move):
     """At REPEATABLE READ rows are not mixed from two states: the old one is read, or the transaction begins anew."""

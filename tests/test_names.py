@@ -126,6 +126,7 @@ def test_names_that_differ_in_little_are_different_tables(db, pg):
             db.execute("SELECT coldfront.drop_iceberg_table('names', %s, true)", [name])
 
 
+@pytest.mark.slow
 def test_schema_and_table_are_not_run_together(db):
     """"a.b"."c" and "a"."b.c" are two tables."""
     places = [("na.b", "c"), ("na", "b.c"), ("na_b", "c"), ("na", "b_c")]
@@ -146,6 +147,7 @@ def test_schema_and_table_are_not_run_together(db):
             run(db, "DROP SCHEMA {}", schema)
 
 
+@pytest.mark.slow
 def test_the_longest_names_together(db):
     schema, table, column = "s" * 63, "t" * 63, "c" * 63
     run(db, "CREATE SCHEMA {}", schema)

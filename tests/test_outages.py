@@ -367,6 +367,7 @@ def test_nothing_staged_is_left(pg, gates):
     wait_until("the journals to go", lambda: not list(journals.iterdir()), limit(30))
 
 
+@pytest.mark.slow
 def test_no_secret_in_any_log_or_error(pg, gates):
     """Runs last: the log holds everything that the tests above provoked, with every statement in it."""
     weed, mark = pg.weed, "sec" + "ret-of-this-test"

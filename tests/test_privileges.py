@@ -301,6 +301,7 @@ def test_default_privileges_are_those_of_who_makes_the_table(superuser, reader, 
     superuser.execute("ALTER DEFAULT PRIVILEGES IN SCHEMA p_default REVOKE SELECT ON TABLES FROM p_app; DROP SCHEMA p_default CASCADE")
 
 
+@pytest.mark.slow
 def test_what_a_table_runs_keeps_the_rights_of_its_owner(superuser, reader):
     """Making a cold table takes more rights than its owner has; nothing that the owner wrote gets them."""
     superuser.execute("CREATE SCHEMA p_trap AUTHORIZATION p_reader")
@@ -435,7 +436,7 @@ def test_a_schema_goes_once_its_read_only_relations_have_gone(superuser):
 # --- what may change, the registry follows
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("statement", "now"), [
     ("ALTER TABLE p.moves RENAME TO moved", ("p", "moved")),
     ("ALTER TABLE p.moves SET SCHEMA p_new", ("p_new", "moves")),

@@ -202,7 +202,7 @@ KEYS = {
 }  # fmt: skip
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", KEYS)
 def test_before_the_first_cutover_nothing_needs_the_lake(db, archiver, gates, kind):
     """Every row is hot, and no statement asks the engine, whatever its WHERE clause says."""
@@ -267,7 +267,7 @@ LOCKING = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", LOCKING)
 def test_rows_are_locked_wherever_the_statement_says_so(db, events, pg, statement):
     db.execute("CREATE VIEW s.view AS SELECT * FROM s.events; CREATE TABLE s.other AS SELECT 100::bigint AS id")
@@ -281,6 +281,7 @@ def test_rows_are_locked_wherever_the_statement_says_so(db, events, pg, statemen
         assert other.execute("SELECT id FROM s.events WHERE id = 7 FOR UPDATE").rowcount == 5
 
 
+@pytest.mark.slow
 def test_row_locks_stop_at_the_limit(db, events, pg):
     """Each worker takes the next free row, in a query of hot rows."""
     some = f"SELECT id FROM s.events WHERE ts >= '{cutoff(db)}' AND id > 3 ORDER BY ts, id LIMIT 2 FOR UPDATE SKIP LOCKED"
@@ -292,6 +293,7 @@ def test_row_locks_stop_at_the_limit(db, events, pg):
     assert db.execute("SELECT DISTINCT id FROM s.events WHERE v = 'taken' ORDER BY 1").fetchall() == [(6,), (7,)]
 
 
+@pytest.mark.slow
 def test_a_job_is_claimed_once(db, events, pg):
     """The second worker waits for the first one, and sees what it did."""
     claim = "UPDATE s.events SET v = %s WHERE (id, ts) = (SELECT id, ts FROM s.events WHERE v LIKE 'row%%' ORDER BY ts DESC, id LIMIT 1 FOR UPDATE) RETURNING id"
@@ -322,7 +324,7 @@ def test_who_waits_for_a_writer_does_not_stand_in_its_way(db, events, pg, statem
         waiting.works()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["UPDATE {t} SET v = 'x' WHERE id = 500", "SELECT FROM {t} WHERE id = 500 FOR UPDATE", "DELETE FROM {t} WHERE id = (SELECT 500)"])
 def test_changes_of_hot_rows_keep_no_cold_writer_waiting(db, events, pg, statement):
     """Also where only the data tells that the rows are hot."""
@@ -352,6 +354,7 @@ def test_the_latest_rows_need_no_lake_while_the_hot_tier_has_enough(db, events, 
     fails(db, "SELECT id FROM s.events ORDER BY ts DESC LIMIT 50", "08001")
 
 
+@pytest.mark.slow
 def test_moved_rows_are_returned_as_they_are_stored(db, events):
     """Values of volatile functions are computed once."""
     move = f"UPDATE s.events SET ts = ts - interval '3 months', v = gen_random_uuid()::text, n = random() WHERE id = 7 AND ts >= '{cutoff(db)}'"
@@ -373,6 +376,7 @@ def test_volatile_and_locking_sources_are_allowed(db, events):
         both(db, statement)
 
 
+@pytest.mark.slow
 def test_views_in_from_need_their_privileges_also_where_they_are_computed_once(db, events, pg):
     db.execute("CREATE VIEW s.random AS SELECT 7 + random() * 0 AS k; DROP ROLE IF EXISTS visitor; CREATE ROLE visitor")
     db.execute("GRANT USAGE ON SCHEMA s TO visitor; GRANT ALL ON s.events TO visitor; SET ROLE visitor")
@@ -418,11 +422,13 @@ def test_the_latest_rows_reach_into_the_cold_tier(db, events):
         assert db.execute(f"EXECUTE latest({limit})").fetchall() == db.execute(f"SELECT id, ts FROM s.twin ORDER BY ts DESC LIMIT {limit}").fetchall()
 
 
+@pytest.mark.slow
 def test_a_cold_statement_leaves_the_heap_alone(db, events):
     for statement in ("SELECT * FROM s.events WHERE ts < %s", "UPDATE s.events SET v = '' WHERE ts < %s", "DELETE FROM s.events WHERE ts < %s"):
         assert "Seq Scan" not in plan(db, statement, [cutoff(db)])
 
 
+@pytest.mark.slow
 def test_mixed_writes_may_be_refused(db, events):
     db.execute("SET coldfront.allow_mixed_writes = off")
     for statement in ("UPDATE s.events SET v = 'x'", "DELETE FROM s.events WHERE id = 1", "UPDATE s.events SET v = 'x' WHERE ts > now() - interval '3 months'"):
@@ -458,7 +464,7 @@ def test_strict_mode_decides_for_each_execution(db, events):
     assert db.execute("SELECT count(*) FROM s.events WHERE v = 'z'").fetchone() == (40,)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", [
     "UPDATE {t} SET ts = ts + interval '1 month' WHERE id <= 10", "UPDATE {t} SET ts = ts - interval '1 month', v = 'moved ' || id WHERE id BETWEEN 5 AND 9",
     "UPDATE {t} SET ts = %(hot)s, id = id + 1000 WHERE id = 3", "UPDATE {t} SET ts = %(cold)s WHERE id = 3 RETURNING id, ts, v, n",
@@ -477,12 +483,14 @@ def test_rows_move_across_the_cutoff(db, events, statement):
     assert db.execute('SELECT count(*) FROM coldfront_cold."s.events" WHERE ts >= %s', [cutoff(db)]).fetchone() == (0,)
 
 
+@pytest.mark.slow
 def test_a_row_without_a_partition(db, events):
     for statement in ("INSERT INTO s.events (id, ts) VALUES (1, '2099-01-01')", "UPDATE s.events SET ts = '2099-01-01' WHERE id = 1", "UPDATE s.events SET ts = NULL WHERE id = 1"):
         fails(db, statement, "23514")
         same(db)
 
 
+@pytest.mark.slow
 def test_copy_goes_to_both_tiers(db, events):
     rows = [f"{number}\t{bound(db, offset)} 10:00+00\tcopied\n" for number, offset in enumerate([-4, -1, -2, 0, -3])]
     for name in ("s.twin", "s.events"):
@@ -495,6 +503,7 @@ def test_copy_goes_to_both_tiers(db, events):
         assert sum(1 for _ in copy.rows()) == 104
 
 
+@pytest.mark.slow
 def test_rows_are_returned_in_the_order_in_which_they_were_sent(db, events):
     """Programs match new ids with their objects by it."""
     values = ", ".join(f"({number}, {month(offset)} + interval '5 days', 'v{number}')" for number, offset in enumerate([-4, 0, -1, -3, 0, -2, -4], 100))
@@ -573,6 +582,7 @@ def test_a_cutover_waits_for_open_transactions(db, events, archiver, pg):
 # --- privileges and columns
 
 
+@pytest.mark.slow
 def test_the_privileges_of_the_table_count(db, events):
     db.execute("DROP ROLE IF EXISTS tiered_app; CREATE ROLE tiered_app; GRANT USAGE ON SCHEMA s TO tiered_app")
     try:
@@ -691,6 +701,7 @@ def test_new_values_and_older_snapshots(pg, db, events):
         fails(older, "SELECT count(*) FROM s.events WHERE a = 5", "40001")
 
 
+@pytest.mark.slow
 def test_copy_beside_a_change_of_columns(pg, db, events):
     """COPY waits for the relation as an INSERT does, and finds the columns of then."""
     with pg.connect(autocommit=False) as other, pg.connect() as watcher, pg.connect() as loader:
@@ -792,7 +803,7 @@ def test_a_change_of_type_may_be_written_as_a_cast(db, events):
     assert db.execute("SELECT count(*) FROM s.events WHERE a = id").fetchone() == (100,)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["s.events", "s._events"])
 def test_defaults_change_on_both_sides(db, events, table):
     def made() -> list:
@@ -876,7 +887,7 @@ def test_the_cold_tier_may_be_gone_already(db, events, pg):
     assert db.execute("SELECT count(*) FROM s.events").fetchone() == (40,)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("day", [0, -3], ids=["hot", "cold"])
 def test_a_violated_constraint_is_named(db, events, day):
     """Programs look for the name, not for the text."""
@@ -918,6 +929,7 @@ READS = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_reads_give_the_heap_s_answer(db, events):
     for read in READS:
         expected, got = (db.execute(read.format(t=name)).fetchall() for name in ("s.twin", "s.events"))

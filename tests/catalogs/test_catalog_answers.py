@@ -137,7 +137,7 @@ def test_a_condensed_commit_keeps_the_layouts_of_its_files(t: Case) -> None:
     t.assert_like_twin()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["staged", "appended", "too large"])
 def test_a_republished_rollback_moves_no_rows(t: Case, cause: str) -> None:
     drain = f"SELECT coldfront.drain('{t.name}')"
@@ -162,6 +162,7 @@ def test_a_republished_rollback_moves_no_rows(t: Case, cause: str) -> None:
     t.assert_like_twin()
 
 
+@pytest.mark.slow
 def test_take_over_after_another_program_took_the_ids_of_a_layout(t: Case) -> None:
     t.proxy.answer(publication_of(t.name), ANSWERS["maintenance"])
     with t.db.transaction():
@@ -179,6 +180,7 @@ def test_take_over_after_another_program_took_the_ids_of_a_layout(t: Case) -> No
     t.assert_like_twin()
 
 
+@pytest.mark.slow
 def test_a_condensed_commit_keeps_its_vector_index(t: Case) -> None:
     recovery.create_table(t.db, "items", "id int, embedding real[]", "lake")
     t.db.execute("INSERT INTO coldfront.vector_config (schema_name, table_name, column_name, nlist, nprobe) VALUES ('public', 'items', 'embedding', 2, 1)")
@@ -200,6 +202,7 @@ def test_a_recorded_commit_that_is_too_large_is_condensed(t: Case) -> None:
     t.assert_like_twin()
 
 
+@pytest.mark.slow
 def test_take_over_keeps_a_pending_commit_of_several_steps(t: Case) -> None:
     t.proxy.reject(lambda request: publication_of(t.name)(request) and b"restored-snapshot" not in request.body, 400)
     with t.db.transaction():
@@ -252,6 +255,7 @@ def test_other_refusals_are_no_conflicts(t: Case) -> None:
             assert text in failure.diag.message_primary and not failure.diag.message_detail
 
 
+@pytest.mark.slow
 def test_a_refusal_of_a_commit_that_was_applied(t: Case) -> None:
     for answer in ANSWERS.values():
         t.proxy.interfere = lambda request, moment, answer=answer: answer if is_commit(request) and moment == "after" else None
@@ -271,7 +275,7 @@ def test_a_joint_commit_is_published_after_maintenance_mode(t: Case) -> None:
     t.assert_like_twin()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "status", "has_date"), [("POST", 429, False), ("POST", 503, True), ("GET", 500, False)])
 def test_trouble_that_passes_is_waited_out(t: Case, method: str, status: int, has_date: bool) -> None:
     end = int(time.time()) + 3
@@ -281,7 +285,7 @@ def test_trouble_that_passes_is_waited_out(t: Case, method: str, status: int, ha
     assert t.ids() == [-1, 0] and t.commits() <= (2 if has_date else 8)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "answer", "state"),
     [
@@ -370,6 +374,7 @@ def test_a_commit_to_a_branch_in_the_embedded_lake() -> None:
         assert db.execute("SELECT sum(id) FROM t").fetchone() == (4,)
 
 
+@pytest.mark.slow
 def test_the_compactor_waits_for_the_publication_of_a_new_token(t: Case) -> None:
     recovery.create_partitioned(t.stack.pg, "renewed", "id bigint NOT NULL, ts timestamptz NOT NULL", [-6, 0], hot_months=2)
     t.db.execute("INSERT INTO renewed VALUES (1, now() - interval '6 months')")

@@ -168,6 +168,7 @@ def test_a_statement_and_an_archive_pass_outlive_three_credentials(lake: Lake, c
     assert catalog.rows("w") == [(1,)] and catalog.rows("events") == []
 
 
+@pytest.mark.slow
 def test_vended_credentials_expire_while_a_table_is_created(lake: Lake, cloud: Cloud) -> None:
     catalog = lake.attach(Catalog(cloud))
     lake.call("set_storage_secret_vended")
@@ -194,6 +195,7 @@ def test_a_machine_identity_gives_access_to_the_store(lake: Lake, cloud: Cloud, 
     wait_until("the files to be removed", lambda: not cloud.keys(location))
 
 
+@pytest.mark.slow
 def test_the_environment_is_used_only_on_request(lake: Lake, cloud: Cloud, token_file: str) -> None:
     lake.embedded()
     lake.call("set_storage_secret", KEY, SECRET, cloud.store.url)

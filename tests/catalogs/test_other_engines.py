@@ -55,6 +55,7 @@ def test_a_catalog_that_takes_one_snapshot_in_a_commit(lake: Lake, cloud: Cloud,
     assert catalog.rows("t") == sorted(lake.db.execute("TABLE t")) == [(1,), (2,), (3,)]
 
 
+@pytest.mark.slow
 def test_the_table_of_another_program_gets_no_delete_files(lake: Lake, cloud: Cloud) -> None:
     catalog, rows = attach(lake, Catalog(cloud)), pa.table({"id": [1, 2, 3]})
     other = other_program(cloud, catalog)
@@ -79,6 +80,7 @@ def test_a_new_table_says_whether_it_has_delete_files(lake: Lake, cloud: Cloud, 
     assert table.current_snapshot().summary["total-delete-files"] == delete_files
 
 
+@pytest.mark.slow
 def test_another_engine_reads_the_default_of_a_new_column(lake: Lake) -> None:
     lake.db.execute("CREATE TABLE t USING iceberg AS SELECT generate_series(1, 10) AS id; SELECT coldfront.drain('t')")
     lake.db.execute("ALTER TABLE t ADD c int NOT NULL DEFAULT 5")
@@ -164,6 +166,7 @@ def test_a_table_bucket_stays_below_its_limit(lake: Lake, cloud: Cloud) -> None:
     assert catalog.rows("t") == [(1,), (3,)]
 
 
+@pytest.mark.slow
 def test_a_pass_keeps_a_file_that_is_named_by_a_random_uuid(lake: Lake, cloud: Cloud) -> None:
     db, other = lake.db, other_program(cloud, attach(lake, Catalog(cloud)))
     db.execute("CREATE TABLE t (id int, ts date NOT NULL) PARTITION BY RANGE (ts)")

@@ -66,6 +66,7 @@ def test_all_programs_have_their_requests_signed(lake: Lake, cloud: Cloud, signe
     assert reads < sum(request.method == "GET" for request in cloud.store.seen) and not cloud.metadata.seen
 
 
+@pytest.mark.slow
 def test_a_catalog_that_names_no_signer_and_lacks_the_former_one(lake: Lake, signer: SigningCatalog) -> None:
     create(lake.db, "public", "t", "id bigint")
     signer.config = {name: value for name, value in signer.config.items() if "signer" not in name}
@@ -75,6 +76,7 @@ def test_a_catalog_that_names_no_signer_and_lacks_the_former_one(lake: Lake, sig
     assert signer.rows("t") == [(1,)]
 
 
+@pytest.mark.slow
 def test_the_signer_is_where_the_catalog_says(lake: Lake, signer: SigningCatalog) -> None:
     create(lake.db, "public", "t", "id bigint")
     signer.config = {name: value for name, value in signer.config.items() if "sign" not in name}
@@ -135,6 +137,7 @@ def test_tokens_of_the_catalog_and_of_a_table(lake: Lake, cloud: Cloud, life: ob
     assert catalog.rows("t") == [(1,), (2,)]
 
 
+@pytest.mark.slow
 def test_a_table_inherits_the_configuration_of_its_catalog(lake: Lake, cloud: Cloud) -> None:
     catalog, db = lake.attach(Catalog(cloud)), lake.db
     config = {"defaults": {"s3.sse.type": "kms", "s3.sse.key": KMS_KEY}, "overrides": {"prefix": catalog.prefix, "scan-planning-mode": "server"}}

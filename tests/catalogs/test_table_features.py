@@ -112,6 +112,7 @@ def test_unknown_transforms_are_ignored(lake: Lake, catalog: Catalog | None) -> 
     assert "true-definition" not in stored and (catalog or json.loads(stored)["sort-orders"] == orders)
 
 
+@pytest.mark.slow
 def test_manifests_with_unknown_types_and_transforms(lake: Lake) -> None:
     def replaced(text: bytes) -> bytes:
         # The lengths stay, so the headers of the manifests remain valid.
@@ -180,6 +181,7 @@ def test_copy_on_write_keeps_other_changes_drainable(lake: Lake, server: Bare) -
     assert db.execute("SELECT min(id), count(*) FROM t").fetchone() == (3, 38)
 
 
+@pytest.mark.slow
 def test_copy_on_write_in_a_cold_tier(lake: Lake) -> None:
     db = lake.db
     name = make(db, "public", "events", [-3, 0], COLUMNS, rows=50)

@@ -143,6 +143,7 @@ def test_a_cascade_finds_the_children_that_appear_while_it_waits(bare, db):
     assert (registered(db), value(db, "SELECT count(*) FROM first")) == (1, 0)
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize(("leaves", "shops"), [("iceberg", "heap"), ("heap", "iceberg"), ("iceberg", "iceberg")])
 @pytest.mark.parametrize("option", ["", "CONCURRENTLY"])
 def test_a_partitioned_partition_that_keys_refer_to_is_detached(db, leaves, shops, option):

@@ -57,7 +57,7 @@ def metadata_of(db, schema: str) -> str:
     return db.execute(query, [schema]).fetchone()[0]
 
 
-@pytest.mark.slow(keep=["by_rows", "by_partitions"])
+@pytest.mark.slow(keep=["by_rows"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_reads_writes_and_migrations_match_the_heap(db, kind):
     assert_like_heap(

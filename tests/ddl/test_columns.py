@@ -85,6 +85,7 @@ def test_what_stands_in_the_way(db, env, table):
     assert db.execute("SELECT * FROM t WHERE id = 1").fetchall() == [(1, "v1", 1, None)]
 
 
+@pytest.mark.slow(keep=1)
 def test_any_change_of_type_keeps_the_order_of_the_columns(db, table):
     db.execute("ALTER TABLE t ALTER v TYPE integer USING length(v), ALTER n TYPE smallint; INSERT INTO t VALUES (99, 5, 6)")
     assert db.execute("SELECT * FROM t WHERE id IN (1, 99) ORDER BY id").fetchall() == [(1, 2, 1), (99, 5, 6)]

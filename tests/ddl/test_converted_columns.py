@@ -83,7 +83,7 @@ def agree_in_each_plan(t: Table) -> None:
             t.agree(*QUERIES)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @with_lakes("rest", "embedded", "default")
 def test_all_readers_agree_before_and_after_compaction(t):
     t.run("CREATE UNIQUE INDEX ON @ (ts); CREATE UNIQUE INDEX ON @ (n)")
@@ -106,7 +106,7 @@ def test_all_readers_agree_before_and_after_compaction(t):
     assert [key.source_id for key in table.sort_order().fields] == [table.schema().find_field("ts").field_id]
 
 
-@pytest.mark.slow(keep=["rest"])
+@pytest.mark.slow
 @with_lakes("rest", "embedded")
 def test_other_engines_go_on_writing_the_former_type(t):
     t.run(CONVERT)
@@ -126,7 +126,7 @@ def test_other_engines_go_on_writing_the_former_type(t):
     assert t.seen() and t.types() == AFTER
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @with_lakes("rest", "embedded")
 @pytest.mark.parametrize("value", ["1.5", "12345678901.25", "'NaN'"])
 def test_a_value_that_the_former_type_cannot_hold_fills_the_files(t, value):
@@ -149,7 +149,7 @@ def test_without_other_readers_any_value_leaves_the_files_alone(t):
     assert t.load().scan().to_arrow().sort_by("id")["n"].to_pylist()[-3:] == ["17.50", "1.5", "NaN"]
 
 
-@pytest.mark.slow(keep=["rest-9", "default"])
+@pytest.mark.slow(keep=["rest-9"])
 @pytest.mark.parametrize(("lake", "rows", "kept"), [("rest", 9, []), ("default", 9, ["ts"]), ("rest", 300_001, ["ts", "n"])])
 def test_only_a_small_table_is_rewritten_at_once(lakes, lake, rows, kept):
     t = filled(lakes[lake], rows)
@@ -186,7 +186,7 @@ def partition_sources(t: Table) -> list[str]:
     return [table.schema().find_column_name(field.source_id) for field in table.spec().fields]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("t", "layouts"), [("rest", ["ts", "month(ts)"]), ("embedded", ["day(ts)", "bucket(2, id), ts"]), ("default", ["bucket(4, ts)"])], indirect=["t"]
 )
@@ -207,7 +207,7 @@ def test_a_partition_column_is_converted_without_new_files(t, layouts):
             t.compact()
 
 
-@pytest.mark.slow(keep=["embedded"])
+@pytest.mark.slow
 @with_lakes("rest", "embedded")
 def test_a_rollback_brings_back_files_of_the_former_partition_spec(t):
     partitioned(t, "month(ts)")
@@ -221,6 +221,7 @@ def test_a_rollback_brings_back_files_of_the_former_partition_spec(t):
     assert "ts" in t.seen()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("option", ["partition_by = 'day(ts), k'", "partition_by = 'day(ts)', sort_by = 'k, ts'"])
 def test_the_layout_of_a_table_with_a_converted_column_can_change(t, option):
     t.run("ALTER TABLE @ ALTER ts TYPE timestamptz; ALTER TABLE @ ADD k int DEFAULT 5")
@@ -233,6 +234,7 @@ def test_the_layout_of_a_table_with_a_converted_column_can_change(t, option):
     assert t.seen()[-1] == "k" and t.types()["ts"] == "timestamptz" and partition_sources(t)[0] == "ts"
 
 
+@pytest.mark.slow
 def test_past_states_dropped_tables_and_dumps_have_the_values(t):
     (old,) = t.db.execute("SELECT snapshot_id FROM coldfront.snapshots(%s) WHERE is_current", [t.name]).fetchone()
     t.run(CONVERT)
@@ -289,7 +291,7 @@ def test_the_time_zone_of_raw_sql_changes_no_value(t):
     t.agree(*QUERIES[:6])
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["rows", "partitions"])
 def test_a_tiered_table_goes_on_archiving(lakes, method):
     bare, is_partitioned = lakes["default"].server, method == "partitions"

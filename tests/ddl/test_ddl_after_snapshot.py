@@ -37,7 +37,7 @@ def site():
         yield bare
 
 
-@pytest.mark.slow(keep=["wal-definition", "by_rows-grant"])
+@pytest.mark.slow(keep=["wal-definition"])
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_ddl_sees_each_definition_once(site, kind, change):

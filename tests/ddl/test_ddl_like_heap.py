@@ -298,12 +298,13 @@ def side(bare):
         yield made
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("name", "path"), [*itertools.product(ROW_SCRIPTS, ["wal", "lake"]), *itertools.product(SCRIPTS, ["wal"])])
 def test_decoupled_tables_match_a_heap(bare, name, path):
     compare(bare, (ROW_SCRIPTS | SCRIPTS)[name], path)
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(17, "identity columns on partitioned tables")
 def test_tiered_tables_match_a_heap(bare, tmp_path):
     compare(bare, TIERED, "lake", Archiver(bare, tmp_path))

@@ -107,6 +107,7 @@ def t(bare: Bare) -> Iterator[Twins]:
         yield Twins(bare, db, f"twins_{uuid.uuid4().hex[:12]}")
 
 
+@pytest.mark.slow
 def test_each_type_has_its_default_before_and_after_compaction(t: Twins) -> None:
     t.create()
     columns = [(f"c{n}", kind, value) for n, (kind, value) in enumerate(DEFAULTS.items())]
@@ -127,6 +128,7 @@ def test_each_type_has_its_default_before_and_after_compaction(t: Twins) -> None
     assert "nothing to do" in t.compact()
 
 
+@pytest.mark.slow
 def test_arrays_have_their_defaults_before_and_after_compaction(t: Twins) -> None:
     t.create()
     t.both("CREATE INDEX ON {0} (id)")
@@ -147,7 +149,7 @@ def test_arrays_have_their_defaults_before_and_after_compaction(t: Twins) -> Non
     assert t.stored("c0") == [["x"], *[[]] * 8] and "nothing to do" in t.compact()
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "column", ["real DEFAULT 'NaN'", "float8 DEFAULT '-Infinity'", "date DEFAULT '0044-03-15 BC'", "timestamptz DEFAULT '12000-01-01'", "real[] DEFAULT '{}'"]
 )
@@ -181,6 +183,7 @@ def test_columns_whose_names_differ_only_in_case(t: Twins) -> None:
     assert len({name.lower() for name in names}) == 4 and t.stored(names[2]) == [*[1] * 9, 2, 2]
 
 
+@pytest.mark.slow
 def test_queries_keys_and_later_changes_of_the_column(t: Twins) -> None:
     t.create()
     assert t.alter("ADD n int NOT NULL DEFAULT 5, ADD f real DEFAULT 0.1, ADD m mood DEFAULT 'sad'") == 0
@@ -228,6 +231,7 @@ def test_raw_sql_and_copy_on_write_keep_the_default(t: Twins) -> None:
     assert t.stored("n") == [*[5] * 8, None, 5]
 
 
+@pytest.mark.slow
 def test_past_states_dropped_tables_and_dumps_have_the_default(t: Twins) -> None:
     t.create()
     (old,) = t.db.execute("SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current").fetchone()
@@ -308,6 +312,7 @@ def test_the_property_and_older_files_are_protected(t: Twins) -> None:
     t.agree()
 
 
+@pytest.mark.slow
 def test_a_visible_column_that_files_lack(t: Twins) -> None:
     """Releases up to 0.5.0 recorded the default of a column without hiding it."""
     t.create()
@@ -329,6 +334,7 @@ def test_a_visible_column_that_files_lack(t: Twins) -> None:
     assert t.stored("n") == [*[5] * 9, 6, None] and t.db.execute(reported).fetchone() == (0,)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("defers", [False, True])
 def test_an_adopted_table_defers_a_default_only_on_request(t: Twins, defers: bool) -> None:
     t.create()
@@ -372,7 +378,7 @@ def test_the_rows_are_updated_where_the_default_cannot_wait(t: Twins) -> None:
     fails(t.db, "ALTER TABLE t ADD never date DEFAULT 'infinity'", "0A000")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["rows", "partitions"])
 def test_tiered_tables_defer_their_defaults(t: Twins, method: str) -> None:
     is_partitioned = method == "partitions"

@@ -40,7 +40,7 @@ def assert_moved_to_the_heap(server, table: str) -> None:
         wait_until("the drop to be completed", lambda: not db.execute("TABLE coldfront.pending_drop").fetchall(), tail=server.pg.log)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["hold", "hold_answer"])
 @pytest.mark.parametrize("window", ["0", "7d"])
 def test_a_kill_at_the_request_to_the_catalog(own_stack, gates, moment: str, window: str) -> None:

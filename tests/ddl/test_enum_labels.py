@@ -51,7 +51,7 @@ def test_a_notice_comes_before_the_rewrite(bare, db):
     assert notices == [expected] * 2 and bare.files() > before
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_cold_rows_follow_a_label(bare, db, tmp_path, form):
     name = value(db, "SELECT current_schema")

@@ -124,6 +124,7 @@ def test_the_engine_formats_decimals_by_itself(db):
     assert db.execute("SELECT q -> 'j' FROM coldfront.query(%s) AS q", [query]).fetchall() == [(expected,)]
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("form", FORMS)
 def test_a_bpchar_keeps_its_spaces_and_is_compared_without_them(db, form):
     conditions = ["b = 'a'", "b <> 'a '", "b = ''", "b IN ('a ', 'x')", "b <> ALL ('{a}')", "b IS DISTINCT FROM 'a'", "b = c",

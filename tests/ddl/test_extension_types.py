@@ -40,7 +40,7 @@ def test_decoupled_tables_store_extension_types(db, schema, kind):
     )
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 def test_tiered_tables_store_extension_types(db, schema, kind, archiver):
     extension, declared, values = kind
     name = make(db, schema, "events", [-3, 0], f"{COLUMNS}, x {declared}", rows=len(values))

@@ -30,6 +30,7 @@ def t(request, lakes):
         yield table
 
 
+@pytest.mark.slow
 def test_a_large_table_is_not_rewritten_under_its_lock(lakes):
     t = Table(lakes["rest"], rows=300_001)
     with t.db:

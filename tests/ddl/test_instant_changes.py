@@ -72,7 +72,7 @@ def announced(t: Table, statement: str) -> list[tuple[str, str]]:
     return notices
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 @pytest.mark.parametrize("has_undrained_changes", [False, True])
 def test_an_older_snapshot_gets_the_rows_of_a_heap_table(t, has_undrained_changes):
@@ -89,6 +89,7 @@ def test_an_older_snapshot_gets_the_rows_of_a_heap_table(t, has_undrained_change
     t.seen()
 
 
+@pytest.mark.slow
 def test_an_older_snapshot_reads_a_tiered_table(t):
     name = f"{t.name}_tiered"
     t.db.execute(f"CREATE TABLE {name} AS TABLE {t.name}_heap; ALTER TABLE {name} ADD PRIMARY KEY (id), ALTER ts SET NOT NULL")
@@ -107,6 +108,7 @@ def test_an_older_snapshot_reads_a_tiered_table(t):
                     fails(old, f"INSERT INTO {name} VALUES (30, '2020-01-01')", "23505")
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 @pytest.mark.parametrize("change", ["DROP code, ADD code text", "RENAME code TO label", "ALTER ts TYPE timestamptz"])
 def test_columns_that_change_after_a_rollback_has_released_the_lock(t, change):
@@ -141,6 +143,7 @@ def test_a_transaction_may_roll_back_its_own_changes_of_columns(t):
     t.db.execute("COMMIT")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("change", ["ADD z int", "DROP code", "ALTER ts TYPE timestamptz"])
 def test_other_engines_keep_the_updated_cold_rows_of_a_tiered_table(t, change):
     name = f"{t.name}_tiered"
@@ -153,7 +156,7 @@ def test_other_engines_keep_the_updated_cold_rows_of_a_tiered_table(t, change):
     assert sorted((row["id"], row["n"]) for row in rows) == [(key, key * (key >= 4)) for key in range(1, 31)]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "value"), [("float4[]", "'{-0,1}'"), ("float8[]", "'{-0,NULL}'"), ("tsquery[]", "ARRAY['a&(b&c)'::tsquery]")])
 def test_a_backfill_of_values_that_the_lake_normalizes_can_be_changed_again(t, kind, value):
     t.run(f"INSERT INTO @ SELECT generate_series(31, 30000); ALTER TABLE @ ADD x {kind}")
@@ -181,6 +184,7 @@ def test_an_older_snapshot_cannot_read_rewritten_rows(t, change):
         fails(old, f"TABLE {t.name}", "40001")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     ("first", "change"),
     [
@@ -227,7 +231,7 @@ def test_the_rewrite_of_a_numeric_partition_column_is_announced(t):
     assert column == "n" and "other partitions" in detail
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 @pytest.mark.parametrize("value", ["100.25", "100.125"])
 def test_a_numeric_sort_key_is_converted_without_new_files(t, value):
@@ -259,7 +263,7 @@ def test_xml_becomes_text_without_new_files(t):
     t.seen()
 
 
-@pytest.mark.slow(keep=["default"])
+@pytest.mark.slow
 @pytest.mark.postgres(18, "virtual generated columns")
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 def test_a_virtual_column_changes_no_file(t):
@@ -301,7 +305,7 @@ def test_a_virtual_column_survives_large_statements_and_a_dump():
             agree(restored, t.name, ROWS, "SELECT sum(twice) FROM @")
 
 
-@pytest.mark.slow(keep=["rest"])
+@pytest.mark.slow
 @pytest.mark.postgres(18, "virtual generated columns")
 @pytest.mark.parametrize("lake", ["rest", "default"])
 def test_a_large_table_stores_a_virtual_column_and_says_so(lakes, lake):

@@ -36,6 +36,7 @@ def alter(shop, form: str, command: str, before: str = "") -> tuple[str | None, 
         return sqlstate, work.rows
 
 
+@pytest.mark.slow(keep=15)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize(
     ("command", "sqlstate"),
@@ -58,6 +59,7 @@ def test_only_violations_are_fetched(shop, form, command, sqlstate):
     assert (found, rows < 20) == (sqlstate, True)
 
 
+@pytest.mark.slow(keep=12)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize(
     ("before", "command", "sqlstate"),

@@ -109,7 +109,7 @@ def test_a_rewrite_validates_constraints(t: Twins, form: str) -> None:
     rewrite(t, change.format(77, 2))
 
 
-@pytest.mark.slow(keep=["rows"])
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["wal", "rows", "partitions"])
 def test_some_changes_rewrite_only_the_cold_rows(t: Twins, form: str) -> None:
     """PostgreSQL keeps the storage of the hot rows for these changes, as it does for a heap table."""

@@ -41,6 +41,7 @@ def reltuples(db, table: Table | str) -> float:
     return db.execute("SELECT reltuples FROM pg_class WHERE oid = %s::regclass", [str(table)]).fetchone()[0]
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("table", TABLES, ids=str)
 def test_reltuples_counts_all_rows(site, db, table):
     assert reltuples(db, table) == 100

@@ -50,7 +50,7 @@ def test_rows_are_written_beside_a_drop_with_its_files(db, made):
 MAKE = "CREATE TABLE t (id int, v text) USING iceberg"
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["wal", "lake"])
 def test_a_table_is_dropped_and_made_anew(db, made, path):
     """As often as one likes; rolled back, the first one is as it was."""
@@ -75,6 +75,7 @@ def test_a_table_is_dropped_and_made_anew(db, made, path):
     assert db.execute("SELECT * FROM t").fetchall() == []
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("path", ["wal", "lake"])
 def test_a_table_is_made_and_dropped(db, made, path, env):
     """What else the transaction writes stays."""
@@ -98,7 +99,7 @@ def test_a_table_is_made_and_dropped(db, made, path, env):
     assert [name for _, name in lake.catalog(env).list_tables(made)] == ["other"]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("look", [
     "SELECT coldfront.adopt_iceberg_table('{0}', 'typo')",
     "SELECT * FROM coldfront.query('SELECT * FROM ice.{0}.typo')",

@@ -78,7 +78,7 @@ def agree_in_each_plan(t: Table, case: Case) -> None:
             )
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 @pytest.mark.parametrize("name", CASES)
 def test_all_readers_agree_before_and_after_compaction(t, name):
@@ -100,7 +100,7 @@ def test_all_readers_agree_before_and_after_compaction(t, name):
     agree_in_each_plan(t, case)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("t", ["rest"], indirect=True)
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.unfit])
 def test_a_value_that_the_former_type_cannot_hold_fills_the_files(t, name):
@@ -113,6 +113,7 @@ def test_a_value_that_the_former_type_cannot_hold_fills_the_files(t, name):
     agree_in_each_plan(t, case)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("t", ["rest"], indirect=True)
 def test_conversions_follow_each_other_while_another_engine_rewrites_files(t):
     fill(t, CASES["oid"])
@@ -134,6 +135,7 @@ def test_a_key_keeps_rejecting_duplicates(t):
         fails(t.db, f"INSERT INTO {t.name} VALUES (9, '{value}')", "23505")
 
 
+@pytest.mark.slow
 def test_arrays_with_a_trailer_and_domains_keep_their_values(t):
     t.db.execute(f"CREATE DOMAIN {t.name}_code AS char(3)")
     t.run("ALTER TABLE @ ADD a numeric(4,1)[], ADD b char(3)[], ADD c char(3)")
@@ -149,7 +151,7 @@ def test_arrays_with_a_trailer_and_domains_keep_their_values(t):
         t.compact()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 def test_a_composite_default_writes_no_file(t):
     pair = f"{SCHEMA}.{t.name}_pair"
@@ -178,6 +180,7 @@ def test_a_composite_default_that_the_lake_cannot_store_is_refused(t):
     t.agree("TABLE @")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("t", ["rest", "default"], indirect=True)
 def test_a_renamed_label_does_not_return_through_a_recorded_default(t):
     mood, pair = f"{t.name}_mood", f"{t.name}_pair"

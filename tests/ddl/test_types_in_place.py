@@ -61,6 +61,7 @@ def test_a_change_to_a_domain_validates_cold_rows(t: Twins) -> None:
         t.agree()
 
 
+@pytest.mark.slow
 def test_changes_that_keep_a_heap(t: Twins) -> None:
     t.create()
     t.db.execute("""CREATE DOMAIN list AS int[]; CREATE TYPE pair AS (a int, b text); CREATE DOMAIN couple AS pair;

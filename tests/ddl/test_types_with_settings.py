@@ -53,6 +53,7 @@ def db(bare):
         yield made
 
 
+@pytest.mark.slow
 def test_values_survive_other_settings(bare, db):
     tables = Forms(bare, db, ["iceberg", "by_rows", "by_partitions"], COLUMNS, ROWS)
     for form in tables.forms:

@@ -105,6 +105,7 @@ def written(db) -> int:
     return db.execute(query).fetchone()[0]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["rows", "xmin", "iceberg"])
 def test_a_backfill_bypasses_the_delta(db):
     both(db, "BEGIN", BACKFILL + " RETURNING id, n")
@@ -116,6 +117,7 @@ def test_a_backfill_bypasses_the_delta(db):
     both_fail(db, f"INSERT INTO @ (id, day) VALUES ({LATE_ROW}, current_date)", "23505")
 
 
+@pytest.mark.slow
 def test_before_triggers_and_joins_do_not_prevent_that(db):
     db.execute("CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.note := OLD.code; RETURN CASE WHEN OLD.id % 9 > 0 THEN NEW END; END'")
     both(db, "CREATE TRIGGER touch BEFORE UPDATE ON @ FOR EACH ROW EXECUTE FUNCTION touch()", BACKFILL)
@@ -126,6 +128,7 @@ def test_before_triggers_and_joins_do_not_prevent_that(db):
     assert written(db) < 240
 
 
+@pytest.mark.slow
 def test_a_large_delete_fires_its_foreign_keys(db):
     both(db, "INSERT INTO @_items SELECT generate_series(1, 1200, 50)", "CREATE TABLE @_kept (parent int REFERENCES @)")
     both(db, f"INSERT INTO @_kept VALUES ({LATE_ROW})")
@@ -136,6 +139,7 @@ def test_a_large_delete_fires_its_foreign_keys(db):
     assert written(db) - before <= 125
 
 
+@pytest.mark.slow
 def test_after_triggers_get_every_row(db):
     both(db, "CREATE TABLE @_log (old text, new text)")
     for table in "ht":
@@ -145,7 +149,7 @@ def test_after_triggers_get_every_row(db):
     same(db)
 
 
-@pytest.mark.slow(keep=4)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     ("change", "state"),
     [("id = 899", "23505"), ("id = 950", "23505"), ("code = 'C899'", "23505"), ("owner = 77", "23503"), ("n = -1", "22012"),
@@ -158,6 +162,7 @@ def test_one_row_of_a_backfill_violates_a_constraint(db, change, state):
     same(db)
 
 
+@pytest.mark.slow
 def test_rows_that_change_a_key_or_their_tier_take_the_other_way(db):
     moves = "id = id + 5000 * (id % 50 = 0)::int, day = day + 400 * (id % 50 = 1)::int, owner = (owner + (id % 50 = 2)::int) % 10"
     both(db, f"{BACKFILL}, {moves}")
@@ -166,6 +171,7 @@ def test_rows_that_change_a_key_or_their_tier_take_the_other_way(db):
     both(db, "SELECT id FROM @ WHERE day >= current_date", "INSERT INTO @ (id, day, code) VALUES (900, current_date, 'new')")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
 def test_the_keys_of_a_pending_backfill_are_taken(db, level):
     both(db, f"BEGIN ISOLATION LEVEL {level}", BACKFILL)
@@ -187,6 +193,7 @@ def test_the_keys_of_a_pending_backfill_are_taken(db, level):
     same(db)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["rows", "iceberg"])
 def test_cursors_see_each_row_once(db):
     queries = ["SELECT id, n FROM @", "SELECT id, n FROM @ WHERE n = 1", "SELECT id FROM @ WHERE id > 5 ORDER BY id", "SELECT id FROM @ WHERE tags && '{3}'"]
@@ -213,6 +220,7 @@ def test_later_statements_on_other_rows_leave_a_backfill_in_its_files(db):
     assert written(db) < 400
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "statements",
     [
@@ -240,12 +248,14 @@ def test_the_strongest_lock_of_a_transaction_counts(db, other):
     both_fail(other, f"INSERT INTO @_items VALUES ({LATE_ROW})", "23503")
 
 
+@pytest.mark.slow
 def test_a_migration_fills_two_columns_in_one_transaction(db):
     both(db, "BEGIN", "ALTER TABLE @ ADD a int, ADD b int", "UPDATE @ SET a = id", "UPDATE @ SET b = a + 1", "ALTER TABLE @ ALTER b SET NOT NULL", "COMMIT")
     same(db)
     assert written(db) == 200
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("end", ["PREPARE", "engine"])
 def test_rows_that_cannot_reach_the_lake_get_index_entries(bare, db, end):
     both(db, "BEGIN", BACKFILL)
@@ -262,6 +272,7 @@ def test_rows_that_cannot_reach_the_lake_get_index_entries(bare, db, end):
     same(db)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("ends_first", [True, False])
 def test_a_backfill_does_not_stop_references_to_its_rows(bare, db, other, ends_first):
     both(db, "BEGIN", BACKFILL)
@@ -279,7 +290,7 @@ def test_a_backfill_does_not_stop_references_to_its_rows(bare, db, other, ends_f
     same(db)
 
 
-@pytest.mark.slow(keep=5)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 @pytest.mark.parametrize(
     "statement",
@@ -304,6 +315,7 @@ def test_writers_of_the_same_row_or_key_wait(bare, db, other, statement, end):
     same(db)
 
 
+@pytest.mark.slow
 def test_backfills_beside_other_writers_lose_nothing(bare, db):
     def work(seed: int) -> int:
         choice, added = random.Random(seed), 0
@@ -322,6 +334,7 @@ def test_backfills_beside_other_writers_lose_nothing(bare, db):
     assert db.execute("SELECT count(*), count(DISTINCT id), sum(n) FROM t").fetchone() == (ROWS, ROWS, added)
 
 
+@pytest.mark.slow
 def test_a_pass_returns_the_space_that_small_batches_have_taken(db):
     db.execute("SET coldfront.bulk_rows = 0")
     size = "SELECT pg_total_relation_size('t')"

@@ -41,7 +41,7 @@ def delete_oldest(t: Twins, batches: int = 4) -> None:
         t.compare(FIRST)
 
 
-@pytest.mark.slow(keep=["range", "oldest"])
+@pytest.mark.slow(keep=["range"])
 @pytest.mark.parametrize(
     "statement",
     [

@@ -40,6 +40,7 @@ def drain_until_skipped(db):
     wait_until("the pages to be skipped", lambda: max(pages_read(db, query) for query in QUERIES) < 100)
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize(
     "write",
     [
@@ -80,6 +81,7 @@ def test_rows_between_dead_pages_are_found_in_one_scan(db):
         assert sorted(id for (id,) in db.execute(query)) == kept
 
 
+@pytest.mark.slow
 def test_rows_that_were_stored_while_the_table_was_a_heap_are_found(db):
     db.execute("CREATE TABLE h AS SELECT id, pad, now() - interval '1 year' AS ts FROM t LIMIT 0")
     db.execute("CALL coldfront.tier_table('h', time_column => 'ts', hot_period => '30 days')")
@@ -93,6 +95,7 @@ def test_rows_that_were_stored_while_the_table_was_a_heap_are_found(db):
     assert db.execute("SELECT id FROM h WHERE ctid IS NOT NULL").fetchall() == [(1,)]
 
 
+@pytest.mark.slow
 def test_a_copy_of_a_template_with_the_oid_of_a_dropped_one_has_its_rows(bare):
     with bare.connect() as db:
         db.execute("CREATE DATABASE original")

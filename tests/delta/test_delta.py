@@ -75,7 +75,7 @@ QUERIES = [
 ]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
 def test_files_and_delta_are_one(db, t, isolation):
     db.execute(f"CREATE TABLE {t}_heap AS SELECT * FROM {t}")
@@ -153,6 +153,7 @@ def test_changes_are_those_of_a_heap(own_stack, db, t, drained):
     assert in_lake(own_stack, db, t) == ids == [row[0] for row in db.execute(f"SELECT id FROM {t} ORDER BY id")]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("where", ["files", "delta"])
 def test_writers_meet_at_a_row(own_stack, db, t, where):
     """On another row nobody waits; on the same one the second goes on with what the first has left."""
@@ -185,6 +186,7 @@ def test_writers_meet_at_a_row(own_stack, db, t, where):
     assert db.execute(f"SELECT id, v, n FROM {t}").fetchall() == [(1, "kept", 7)]
 
 
+@pytest.mark.slow
 def test_no_update_is_lost(own_stack, db, t):
     """Four sessions count, while drains move the counters."""
     insert(db, t, 1, 3)
@@ -208,6 +210,7 @@ def test_no_update_is_lost(own_stack, db, t):
     assert db.execute(f"SELECT id, n FROM {t} ORDER BY id").fetchall() == [(1, 2 * turns), (2, turns), (3, turns)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("reader", ["cursor", "transaction"])
 def test_a_drain_changes_nothing_for_those_who_read(own_stack, db, t, reader):
     insert(db, t, 1, 5)
@@ -269,7 +272,7 @@ def kill_engine_alone(stack: Stack) -> None:
     wait_for_engine(stack)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kill", [kill_server, kill_engine_alone])
 @pytest.mark.parametrize("reached", [True, False], ids=["the lake has committed", "the lake has not heard of it"])
 def test_a_drain_that_is_killed(own_stack, db, gates, t, kill: Callable[[Stack], None], reached: bool):
@@ -298,6 +301,7 @@ def test_a_drain_that_is_killed(own_stack, db, gates, t, kill: Callable[[Stack],
         assert in_lake(own_stack, after, t) == list(range(1, 13))
 
 
+@pytest.mark.slow
 def test_writers_that_queue_behind_its_drain_do_not_starve_the_compactor(own_stack, db, t, tmp_path):
     for first in range(1, 30, 5):
         insert(db, t, first, first + 4)
@@ -358,6 +362,7 @@ def test_back_to_the_path_lake(own_stack, db, t):
     fails(db, f"SELECT coldfront.set_write_path('{schema}', 'none', 'wal')", "42P01")
 
 
+@pytest.mark.slow
 def test_a_standby_that_lags_behind(own_stack, db, t):
     """The lake has what it has yet to replay: it does not count rows twice."""
     insert(db, t, 1, 5)
@@ -380,6 +385,7 @@ def test_a_standby_that_lags_behind(own_stack, db, t):
         standby.kill()
 
 
+@pytest.mark.slow
 def test_create_table_using_iceberg(own_stack, db):
     """As PostgreSQL makes a table: serial, defaults, CHECK, LIKE, AS SELECT."""
     schema = f"d{next(NAMES)}"

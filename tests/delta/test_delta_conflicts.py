@@ -91,7 +91,7 @@ def test_reads_fail_until_the_rewrite_is_rolled_back(db, table):
     assert rows(db) == CHANGED
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("expired", [False, True])
 def test_only_conflicting_changes_are_set_aside(db, table, expired):
     change(db)
@@ -111,6 +111,7 @@ def test_only_conflicting_changes_are_set_aside(db, table, expired):
     assert rows(db) == []
 
 
+@pytest.mark.slow(keep=1)
 def test_commits_that_leave_changed_rows_alone_do_no_harm(db, table):
     change(db)
     table.append(pa.table({"id": [7, 8], "v": ["theirs"] * 2}))
@@ -125,6 +126,7 @@ def test_commits_that_leave_changed_rows_alone_do_no_harm(db, table):
     assert rows(db) == CHANGED[:-1]
 
 
+@pytest.mark.slow(keep=1)
 def test_raw_sql_cannot_change_a_changed_row(db, table):
     change(db)
     update = f"SELECT coldfront.raw_query($$UPDATE ice.{'.'.join(table.name())} SET v = 'theirs' WHERE id = {{}}$$)"
@@ -141,6 +143,7 @@ def raw(table, statement):
     return f"SELECT coldfront.raw_query($${statement.format('ice.' + '.'.join(table.name()))}$$)"
 
 
+@pytest.mark.slow(keep=1)
 def test_raw_sql_and_open_writers_wait_for_each_other(site, db, table):
     update = raw(table, "UPDATE {} SET v = 'theirs' WHERE id = 1")
     with site[0].connect() as other, site[0].connect() as watcher, ThreadPoolExecutor() as pool:

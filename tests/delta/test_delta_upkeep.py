@@ -44,6 +44,7 @@ def test_domains_that_refuse_null(db):
         db.execute("SELECT coldfront.drain('d')")
 
 
+@pytest.mark.slow
 def test_an_extension_update_removes_domains_from_deltas():
     with stored.embedded("0.2.0") as server, server.connect() as old:
         old.execute("SET search_path = public")
@@ -86,7 +87,7 @@ def test_an_interrupted_reindex(bare, db, t, blocker):
     assert db.execute(f"SELECT count(*), min(left(v, 1)) FROM {t}").fetchone() == (198, "y")
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "first", ["TABLE busy", "TRUNCATE busy", "ANALYZE busy", "SELECT coldfront.drain('busy')", "SELECT coldfront.set_write_path('public', 'busy', 'lake')"]
 )

@@ -74,7 +74,7 @@ def status(db: psycopg.Connection, table: str) -> tuple:
     return db.execute(f"{STATUS} WHERE schema_name = %s", [table.split(".")[0]]).fetchone()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "limit", "width"), [("coldfront.drain_rows", "50", 1), ("coldfront.drain_mb", "1MB", 30_000)])
 def test_a_large_delta_is_drained_without_delay(own_stack, db, t, setting, name, limit, width):
     db.execute(f"INSERT INTO {t} SELECT g, 'x' FROM generate_series(1, 10) AS g")
@@ -89,6 +89,7 @@ def test_a_large_delta_is_drained_without_delay(own_stack, db, t, setting, name,
     assert in_lake(own_stack, t) == 60
 
 
+@pytest.mark.slow
 def test_a_commit_that_waits_for_the_lake(own_stack, db, t):
     """What is acknowledged is there for everybody, whoever brought it."""
     missing = []
@@ -111,6 +112,7 @@ def test_a_commit_that_waits_for_the_lake(own_stack, db, t):
     assert in_lake(own_stack, t) == 12
 
 
+@pytest.mark.slow
 def test_a_commit_drains_what_it_wrote_where_drains_are_off(own_stack, db, t, setting):
     create(db, t.split(".")[0], "u", "id bigint")
     db.execute("SELECT coldfront.set_write_path(%s, 'u', 'wal')", [t.split(".")[0]])
@@ -272,6 +274,7 @@ def test_writers_who_leave_no_gap(own_stack, db, t, setting):
             writer.join()
 
 
+@pytest.mark.slow
 def test_metrics_report_undrained_rows_and_drains(own_stack, db, t, setting):
     """What waits, who holds that up, and in the end the drain; and nothing any more of a relation that is gone."""
 

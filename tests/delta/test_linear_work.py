@@ -51,7 +51,7 @@ CHANGES = {
 }
 
 
-@pytest.mark.slow(keep=["wal-unique", "wal-again", "lake-computed"])
+@pytest.mark.slow(keep=["wal-unique"])
 @pytest.mark.parametrize(("path", "name"), [("wal", name) for name in CHANGES] + [("lake", "unique"), ("lake", "computed")])
 def test_key_checks_after_a_change_of_the_lake(shop, db, path, name):
     t = users(db, path)
@@ -74,6 +74,7 @@ def test_other_commits_do_not_repeat_the_check_of_a_locked_table(shop, db):
         assert work.queries <= 1 and reads.tuples < 3 * ROWS
 
 
+@pytest.mark.slow
 def test_a_write_to_the_lake_does_not_read_all_earlier_delete_files(shop, db):
     t = users(db, "lake")
 
@@ -182,7 +183,7 @@ def test_unchanged_computed_keys_need_no_request(shop, db):
         db.execute("SELECT coldfront.drain('t')")
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("key", ["", "UNIQUE"])
 @pytest.mark.parametrize("between", ["SELECT", "VACUUM FULL @", f"INSERT INTO @ SELECT NULL, 2 {SERIES}"])
 def test_equal_rows_are_changed_again(db, key, between):

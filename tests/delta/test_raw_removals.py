@@ -35,6 +35,7 @@ def totals(db: psycopg.Connection) -> tuple:
     return db.execute("SELECT count(*), sum(n) FROM t").fetchone()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("change, expected", [(LARGE[0], (ROWS, ROWS + 6)), (LARGE[1], (1, 7))], ids=["update", "delete"])
 def test_after_a_bulk_write_raw_sql_can_change_only_the_other_rows(db, change, expected):
     db.execute(f"BEGIN; {change}; SAVEPOINT raw")
@@ -43,6 +44,7 @@ def test_after_a_bulk_write_raw_sql_can_change_only_the_other_rows(db, change, e
     assert totals(db) == expected
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("moment", ["BEFORE", "AFTER"])
 def test_the_trigger_of_a_bulk_write_cannot_remove_one_of_its_rows(db, moment):
     db.execute(f"""CREATE FUNCTION rewrite() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM {RAW.format(ROWS)}; RETURN NULL; END$$;

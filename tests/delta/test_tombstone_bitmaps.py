@@ -130,6 +130,7 @@ def test_a_restored_backup_relocates_its_bitmaps(shop, t):
         copy.kill()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("bulk_rows", [100_000, 200], ids=["bitmaps", "delete file"])
 def test_an_older_snapshot_does_not_take_a_new_row_for_the_deleted_one_with_its_key(shop, t, bulk_rows):
     with session(shop) as old:

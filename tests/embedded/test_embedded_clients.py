@@ -68,6 +68,7 @@ def test_a_table_of_another_program_is_read(bare: Bare) -> None:
         assert db.execute("SELECT r['note'] FROM iceberg_scan('ice.etl.made') AS r").fetchall() == [("x",)]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not (JDBC.exists() and shutil.which("java")), reason="needs Java and the driver, which ops/dev/test-tools.sh installs")
 def test_the_statements_of_iceberg_s_jdbc_catalog(bare: Bare) -> None:
     with bare.connect() as db:
@@ -86,6 +87,7 @@ def test_the_statements_of_iceberg_s_jdbc_catalog(bare: Bare) -> None:
         assert db.execute(at).fetchone() == (str(coming),)
 
 
+@pytest.mark.slow
 def test_writers_at_the_same_time_lose_nothing(bare: Bare) -> None:
     with bare.connect() as db:
         db.execute("SELECT coldfront.create_iceberg_table('public', 'busy', %s)", [COLUMNS])

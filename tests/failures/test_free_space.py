@@ -133,6 +133,7 @@ def test_a_heap_shrinks_after_fewer_than_half_of_its_rows_have_moved(request, ro
             assert value(admin, "SELECT rows_shrunk FROM coldfront.row_pass") > 0
 
 
+@pytest.mark.slow
 def test_the_whole_wal_of_a_standby_is_reserved_on_a_small_disk(request):
     """A standby can keep max_wal_size more WAL than its primary, which here is more than the disk has free."""
     with site_of(request, 400, max_wal_size="1GB") as site, site.bare.connect() as admin:
@@ -252,7 +253,7 @@ OLD_PARTITION = {
 }
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("room_mb", [25, 75], ids=["the files", "their WAL"])
 def test_a_pass_stops_at_the_floor_when_its_rows_do_not_compress(request, room_mb):
     with site_of(request, 400, **{"coldfront.auto_maintenance": "off", "max_wal_size": "1GB"}) as site:

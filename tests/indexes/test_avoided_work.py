@@ -50,6 +50,7 @@ def test_pages_among_hot_and_deleted_rows(shop, form):
                 shop.compare(form, PAGE.format(condition, offset, order=order), changes)
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize(
     "query",
     [

@@ -68,6 +68,7 @@ def test_each_statement_of_a_transaction_shares_its_requests(shop, db):
         assert work.requests < 20
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("change", ["DELETE FROM rows WHERE id = {}", "UPDATE rows SET id = -id WHERE id = {}"])
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 def test_a_row_that_was_fetched_early_is_locked_and_checked_in_its_turn(shop, db, change, end):

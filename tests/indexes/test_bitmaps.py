@@ -97,7 +97,7 @@ def form(shop, request):
     return request.param
 
 
-@pytest.mark.slow(keep=["iceberg"])
+@pytest.mark.slow
 def test_a_selective_condition_fetches_few_rows(shop, form):
     with shop.session(form) as db:
         for condition in SELECTIVE:
@@ -129,6 +129,7 @@ def test_an_operand_that_needs_all_rows_is_left_to_a_scan(shop, condition):
     assert shop.compare("iceberg", "EXECUTE search (NULL)", prepare).queries == 0
 
 
+@pytest.mark.slow
 def test_damaged_files_change_no_answer(shop):
     for how in DAMAGES:
         shop.pg.stop()
@@ -196,6 +197,7 @@ def test_a_scan_filters_by_containment_although_the_engine_cannot_read_every_val
         assert shop.compare("iceberg", f"DELETE FROM odd WHERE {condition} RETURNING id").rows < 10, condition
 
 
+@pytest.mark.slow
 def test_a_gin_index_is_smaller_than_on_a_heap(shop):
     with shop.connect() as db, db.transaction(force_rollback=True):
         for name in "by_props", "by_words", "by_trigrams":
@@ -215,6 +217,7 @@ def test_the_dry_run_names_the_indexes_that_would_not_cover_cold_rows(shop, clau
         assert "coldfront: these indexes would not cover the cold rows of public.visits: public.by_stay" in notices
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("definition", ["gist (stay)", "gin (tags, price)"])
 def test_check_names_such_an_index_until_it_is_accepted(shop, definition):
     findings = "SELECT problem, remedy FROM coldfront.check() WHERE problem LIKE '%cannot cover%'"

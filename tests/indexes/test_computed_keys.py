@@ -217,6 +217,7 @@ def test_the_settings_of_a_reader_do_not_reach_the_keys_of_others(twins, key, bo
     assert twins.same(lookup) == [(8,)] and twins.is_served(lookup) == has_runs
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("column", "value", "label"), [("e", "{}", "s"), ("d[]", "ARRAY[{}]", "s[1]::e"), ("c", "ROW({})::c", "(s).label")])
 def test_labels_that_are_rolled_back_leave_no_wrong_keys(twins, column, value, label):
     twins.db.execute("CREATE TYPE e AS ENUM ('a', 'b', 'c'); CREATE DOMAIN d AS e; CREATE TYPE c AS (label e)")

@@ -79,7 +79,7 @@ KEYS = {
 }
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_drained", [False, True], ids=["undrained", "cold"])
 @pytest.mark.parametrize(("column", "index", "ours", "equal", "distinct"), KEYS.values(), ids=KEYS)
 def test_keys_are_compared_as_in_the_index(bare, db, column, index, ours, equal, distinct, is_drained):
@@ -104,6 +104,7 @@ def test_keys_are_compared_as_in_the_index(bare, db, column, index, ours, equal,
     assert reports(db) == []
 
 
+@pytest.mark.slow
 def test_the_key_of_a_hot_row_is_reported_also_after_its_move(bare, db):
     create_tiered(bare, db)
     append(bare, db, (3, "hot", OLD))
@@ -118,6 +119,7 @@ def test_the_key_of_a_hot_row_is_reported_also_after_its_move(bare, db):
     assert "(v)=(hot)" in after_round(db) and db.execute("TABLE t").rowcount == 6
 
 
+@pytest.mark.slow
 def test_a_pass_sets_aside_a_row_whose_key_it_moves(bare, db):
     create_tiered(bare, db)
     append(bare, db, (3, "hot", OLD))
@@ -127,6 +129,7 @@ def test_a_pass_sets_aside_a_row_whose_key_it_moves(bare, db):
     assert any("(v) = (hot)" in problem for _, problem, _ in findings(db, "tables"))
 
 
+@pytest.mark.slow
 def test_a_hidden_row_is_checked_when_the_cutoff_passes_it(bare, db):
     create_tiered(bare, db)
     append(bare, db, (1, "new", RECENT))
@@ -136,6 +139,7 @@ def test_a_hidden_row_is_checked_when_the_cutoff_passes_it(bare, db):
     assert "(id)=(1)" in after_round(db)
 
 
+@pytest.mark.slow
 def test_the_cold_partition_is_checked(bare, db):
     db.execute("CREATE TABLE t (id int, ts date, PRIMARY KEY (id, ts)) PARTITION BY RANGE (ts)")
     db.execute("CREATE TABLE t_2020 PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01'); INSERT INTO t VALUES (1, '2020-05-05')")
@@ -156,6 +160,7 @@ def test_the_check_is_repeated_after_a_running_writer(bare, db):
     assert "(id)=(1)" in after_round(db)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_drained", [False, True])
 def test_an_update_does_not_hide_a_duplicate(bare, db, is_drained):
     db.execute("CREATE TABLE t (id int PRIMARY KEY, v text) USING iceberg; INSERT INTO t VALUES (1, 'a'); SELECT coldfront.drain('t')")
@@ -165,6 +170,7 @@ def test_an_update_does_not_hide_a_duplicate(bare, db, is_drained):
     assert "(id)=(1)" in after_round(db)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("others", [[], [(3, "other", OLD)]], ids=["file removed", "row deleted"])
 def test_a_row_that_has_left_the_lake_is_reported(bare, db, others):
     create_tiered(bare, db)
@@ -179,7 +185,7 @@ def test_a_row_that_has_left_the_lake_is_reported(bare, db, others):
     assert reports(db) == []
 
 
-@pytest.mark.slow(keep=["trusted", "rows"])
+@pytest.mark.slow(keep=["trusted"])
 @pytest.mark.parametrize("form", ["iceberg", "trusted", "rows", "partitions"])
 def test_nulls_and_failed_checks_are_reported(bare, db, form):
     clause = {"rows": "", "partitions": "PARTITION BY RANGE (ts)"}.get(form, "USING iceberg")
@@ -254,6 +260,7 @@ def test_an_administrator_can_repeat_the_check(bare, db):
     assert reports(db) == []
 
 
+@pytest.mark.slow
 def test_the_worker_checks_as_the_owner_and_reports_failures(bare, db):
     db.execute("""CREATE ROLE app; CREATE TABLE t (id int PRIMARY KEY, n int) USING iceberg; ALTER TABLE t OWNER TO app;
                   CREATE FUNCTION f(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN ASSERT n > 0, current_user; RETURN n; END';

@@ -63,6 +63,7 @@ def recover(t: Twins) -> None:
         t.compare_indexed(query)
 
 
+@pytest.mark.slow(keep=5)
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("how", DAMAGES)
 def test_damaged_files_change_no_answer(bare, t, how, restarts):
@@ -108,6 +109,7 @@ def test_a_scan_skips_the_covered_files_without_matches(bare, t):
     part.both("DROP TABLE @")
 
 
+@pytest.mark.slow
 def test_a_tiny_limit_changes_no_answer(bare, t):
     prewarm(t.db, "t_k_key")
     set_size(t.db, 1)

@@ -56,7 +56,7 @@ def outcome(db: psycopg.Connection, statement: str, table: Table) -> tuple:
     return cursor.statusmessage, cursor.description and sorted(cursor.fetchall())
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_statements_are_planned_with_a_brin_index(bare, form):
     """The cost estimate of BRIN calls the statistics hook with a struct that it has not initialized."""
@@ -82,6 +82,7 @@ def test_summarizing_a_range_is_not_an_index_build(bare):
             assert outcome(db, statement, cold) == outcome(db, statement, heap), statement
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["rows", "partitions-wal", "partitioned-rows"])
 def test_brin_on_the_time_column_causes_no_warning(bare, form):
     notices = []

@@ -67,7 +67,7 @@ def plan(db, query):
     return "\n".join(line for (line,) in db.execute(f"EXPLAIN (ANALYZE, COSTS OFF) {query}"))
 
 
-@pytest.mark.slow(keep=13)
+@pytest.mark.slow(keep=5)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("statement", SHORT)
 def test_a_short_statement_runs_no_query(shop, form, statement):
@@ -103,6 +103,7 @@ def test_a_query_takes_over_from_a_wrong_estimate(shop, form, rest):
     assert "Cold Index" in shown and "Engine Work" in shown
 
 
+@pytest.mark.slow
 def test_a_large_table_keeps_its_index_beside_a_scan(shop):
     with shop.connect() as db:
         db.execute("""CREATE TABLE large USING iceberg AS SELECT i AS id, -i AS v FROM generate_series(1, 200000) AS i; CREATE UNIQUE INDEX ON large (id);

@@ -49,7 +49,7 @@ def with_aliases(bare: Bare, db) -> Pair:
     return t
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("rebuild", REBUILDS)
 def test_a_rebuild_computes_the_keys_again(bare, db, rebuild):
     t = with_aliases(bare, db)
@@ -104,6 +104,7 @@ def test_a_rebuild_that_is_rolled_back(bare, db):
     assert t.same("INSERT INTO @ VALUES (0, 's5')") == "23505"
 
 
+@pytest.mark.slow
 def test_a_rebuild_reaches_a_standby(bare, db):
     t = with_aliases(bare, db)
     with standby_of(bare) as standby, standby.connect() as reader:
@@ -168,6 +169,7 @@ def test_a_concurrent_build_trusts_no_equal_index(bare, db, build):
     t.run("DROP TABLE @")
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize(
     "kind, first, second",
     [("name", "User5", "USER5"), ("citext", "José", "jose"), ("citext[]", "{José}", "{jose}"), ("name[]", "{User5}", "{USER5}")],

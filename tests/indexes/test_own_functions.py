@@ -56,6 +56,7 @@ def test_the_function_runs_as_the_owner_under_a_fixed_path(twins):
     assert twins.is_served("SELECT * FROM @ WHERE f(id) = -7"), twins.plan
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize(
     ("argument", "body"),
     [

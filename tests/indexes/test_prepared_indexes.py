@@ -81,6 +81,7 @@ def assert_prepared(db) -> None:
     assert_built(db, set(LOOKUPS))
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["rows", "partitions-wal"])
 def test_a_pass_builds_what_was_used_for_the_heap(db, kind):
     """The scans are so recent that the session has not reported them yet."""
@@ -116,6 +117,7 @@ def test_a_small_pass_after_a_restart_of_the_engine(shop, db):
     assert status(db, "by_device").last_used <= used
 
 
+@pytest.mark.slow
 def test_a_compaction_and_an_erasure(shop, db):
     create(db, "wal")
     for _ in range(2):
@@ -131,6 +133,7 @@ def test_a_compaction_and_an_erasure(shop, db):
     assert db.execute("SELECT count(*) FROM t WHERE device IN (7, 8)").fetchone() == (20,)
 
 
+@pytest.mark.slow
 def test_a_load(db):
     """COMMIT waits only for a limited time, and not for computed keys."""
     create(db, "wal", ["device", "own", "unused"])
@@ -154,6 +157,7 @@ def test_an_index_without_a_scan_needs_ample_room(db):
         set_size(db, -1)
 
 
+@pytest.mark.slow
 def test_a_first_pass_builds_the_indexes_without_a_history(db):
     """A user's function could hang, so its index is left out."""
     create(db, "rows", [])
@@ -167,6 +171,7 @@ def test_a_first_pass_builds_the_indexes_without_a_history(db):
     assert db.execute("SELECT count(*) FROM t").fetchone() == (100_001,)
 
 
+@pytest.mark.slow
 def test_a_small_pass_does_not_download_a_table_for_an_index_without_a_scan(keyed_site, bucket_store):
     """A restore leaves neither statistics nor index files."""
     with keyed_site.connect() as db:
@@ -188,6 +193,7 @@ def test_a_small_pass_does_not_download_a_table_for_an_index_without_a_scan(keye
         assert begun(db) == set()
 
 
+@pytest.mark.slow
 def test_only_thirty_days_of_statistics_without_a_scan_keep_an_index_unbuilt():
     def compact(rows: int) -> set[str]:
         insert(db, rows)

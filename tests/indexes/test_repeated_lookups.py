@@ -53,6 +53,7 @@ def requests(shop, t: Twins, query: str) -> int:
     return work.requests
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("condition", ["id BETWEEN 200 AND 900", "id IN (SELECT id FROM @ ORDER BY id * 7919 % 3001 LIMIT 300)"])
 def test_a_cascading_delete_needs_few_requests(shop, children, condition):
     with shop.counting() as work:
@@ -63,6 +64,7 @@ def test_a_cascading_delete_needs_few_requests(shop, children, condition):
     children.compare("SELECT * FROM @ ORDER BY id")
 
 
+@pytest.mark.slow
 def test_an_index_may_have_only_the_first_column_of_the_foreign_key(shop, children):
     """The key of a partitioned table includes its time column, which the index of the referencing table often lacks."""
     db, rows = children.db, f"FROM generate_series(1, {PARENTS}) AS i"
@@ -77,6 +79,7 @@ def test_an_index_may_have_only_the_first_column_of_the_foreign_key(shop, childr
     items.compare("SELECT * FROM @ ORDER BY id")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("keys", ["generate_series(1, 700)", f"generate_series({PARENTS - 300}, {PARENTS + 300})", "generate_series(2, 1400) / 2"])
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
 def test_ordered_keys_share_requests(shop, children, keys, order):
@@ -89,11 +92,13 @@ def test_a_recursive_query_walks_back_with_few_requests(shop, children):
     assert requests(shop, Twins(children.db, "parents"), query) < 20
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("keys", ["generate_series(2900, 29, -29)", "generate_series(1, 100) * 7919 % 3001", "generate_series(29, 2900, 29)"])
 def test_other_keys_cost_hardly_more_than_a_request_each(shop, children, keys):
     assert requests(shop, children, f"SELECT look_up_@(ARRAY(SELECT {keys}))") <= 103
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "change",
     [
@@ -109,6 +114,7 @@ def test_rows_that_were_read_ahead_show_later_changes(children, change):
     children.compare("SELECT * FROM @ ORDER BY id")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
 def test_commits_and_drains_between_lookups(shop, children, isolation):
     with shop.connect(options="-c search_path=s") as second, children.db.transaction():

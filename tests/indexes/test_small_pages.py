@@ -97,6 +97,7 @@ def test_tier_table_writes_small_pages_for_an_integer_key(bare, db):
     assert len(paths(bare, "payments")) > 1 and largest_page(bare, "payments") <= SMALL
 
 
+@pytest.mark.slow
 def test_archived_partitions_have_small_pages(bare, db):
     db.execute(f"CREATE TABLE parted ({PAYMENTS.replace(' PRIMARY KEY', '')}, PRIMARY KEY (id, ts)) PARTITION BY RANGE (ts)")
     db.execute("CREATE TABLE parted_old PARTITION OF parted FOR VALUES FROM ('2024-01-01') TO ('2024-02-01')")
@@ -106,6 +107,7 @@ def test_archived_partitions_have_small_pages(bare, db):
     assert largest_page(bare, "parted") <= SMALL
 
 
+@pytest.mark.slow
 def test_drains_rewrites_and_the_compactor_write_small_pages(bare, db):
     t = Twins(db, "written").create(PAYMENTS.replace(" PRIMARY KEY", ""), payments(10_000))
     (large,) = paths(bare, "written")
@@ -156,6 +158,7 @@ def test_files_grow_by_at_most_a_tenth(bare, db, name, value, page_max):
     assert largest_page(bare, name) <= page_max << 10
 
 
+@pytest.mark.slow
 def test_a_large_dictionary_is_unpacked_once(bare, db):
     rows = "SELECT i, 'https://example.com/' || md5((hashint4(i) % 4000)::text) FROM generate_series(1, 70000) AS i"
     t = Twins(db, "visits").create("id int PRIMARY KEY, url text", rows)
@@ -172,6 +175,7 @@ def test_distinct_strings_get_no_dictionary(bare, db):
     t.compare_indexed("SELECT * FROM @ WHERE id = 5000")
 
 
+@pytest.mark.slow
 def test_a_damaged_page_fails_only_its_own_lookups(bare, db):
     t = Twins(db, "damaged").create(PAYMENTS, payments(ROWS))
     t.compare_indexed("SELECT id FROM @ WHERE id = 1")

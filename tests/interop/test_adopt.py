@@ -331,6 +331,7 @@ def test_conditions_find_padded_values_of_other_programs(db, made):
     assert db.execute(f"SELECT c, count(*) FROM {name} GROUP BY c ORDER BY c").fetchall() == [("ab   ", 2), ("b    ", 1)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("window", ["0", "7d"])
 def test_drop_table_keeps_the_files_of_an_adopted_table(db, made, window):
     name, table = made(PLAIN, rows(1))

@@ -76,7 +76,7 @@ def test_flipped_bits_give_no_wrong_row(bare, load):
     assert detected == FLIPS
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [100, 140_000])
 def test_the_compactor_does_not_give_damaged_rows_a_new_checksum(bare, load, rows):
     """The larger file is uploaded in parts and read in ranges."""
@@ -151,6 +151,7 @@ def test_inserts_and_compaction_follow_the_sort_order(bare, load):
         assert [pq.read_table(path)["id"].to_pylist() for path in paths(load("sorted"))] == [[5, 4, 3, 2, 1, None]]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("path", ["lake", "wal"])
 def test_partition_fields_whose_names_are_not_avro_names(bare, load, path):
     name, terms = f"names_{path}", '"event-date", day("@timestamp"), truncate(2, "1größe"), "a b", a_x20b'

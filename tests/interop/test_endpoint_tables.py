@@ -132,6 +132,7 @@ def test_a_role_without_the_privilege_cannot_tell_a_table_from_a_missing_one(end
         endpoint.pyiceberg("stranger").load_table((schema, "t"))
 
 
+@pytest.mark.slow
 def test_privileges_and_row_security_apply_at_once(db, schema, sees):
     db.execute("CREATE TABLE t (id int) USING iceberg; ALTER TABLE t OWNER TO keeper; CREATE TABLE heap (id int)")
     assert not sees("heap")
@@ -280,6 +281,7 @@ def test_a_table_with_rows_beyond_its_cutoff_is_unavailable(site, endpoint, db):
     assert ids(endpoint, "public", "events_cold") == [1]
 
 
+@pytest.mark.slow
 def test_a_new_column_appears_once_the_files_have_it(endpoint, db, schema):
     write(db, "CREATE TABLE t USING iceberg AS SELECT 1 AS id")
     assert ids(endpoint, schema) == [1]
@@ -333,6 +335,7 @@ def test_the_examples_of_the_guide(site, endpoint):
     assert [tuple(row.values()) for row in variables["orders"].to_pylist()] == expected
 
 
+@pytest.mark.slow
 def test_a_converted_column_has_its_former_type_until_the_files_have_the_new_one(site, endpoint, db, schema):
     db.execute("SET TimeZone = 'UTC'; SET coldfront.defer_defaults = on; CREATE TABLE t (ts timestamp, n numeric(9,2)) USING iceberg")
     write(db, "INSERT INTO t VALUES ('2020-01-02 03:00', 1.5)")

@@ -58,7 +58,7 @@ def assert_rows(db, name, rows):
     assert sorted(db.execute(f"SELECT * FROM {name} WHERE id IN (1, 2, 3, 4) LIMIT 9")) == rows
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["wal", "lake"])
 @pytest.mark.parametrize("scheme", ["file://", "file:"])
 def test_local_paths_with_a_scheme(bare, catalog, tmp_path, scheme, path):

@@ -138,6 +138,7 @@ def test_a_role_of_the_same_name_is_not_promoted(db):
         db.execute("CREATE ROLE squatter; SELECT coldfront._set_program_login('squatter', 'x')")
 
 
+@pytest.mark.slow
 def test_adopted_and_disabled_tables_are_left_alone(bare, db):
     adopted, disabled = create(db), create(db)
     db.execute("SELECT coldfront.release_iceberg_table('public', %s)", [adopted])
@@ -162,6 +163,7 @@ def test_a_table_of_an_earlier_release_expires_only_on_request(bare, db):
     assert value(db, "SELECT count(snapshot_age) FROM coldfront.maintenance_config") == 0
 
 
+@pytest.mark.slow
 def test_the_age_of_listed_snapshots_does_not_shorten_the_window(bare, db):
     name, age = create(db), '[{"set_properties": {"history.expire.max-snapshot-age-ms": "1"}}]'
     db.execute("SELECT coldfront._write_lake_table(iceberg_table, %s) FROM coldfront.tiered_views WHERE table_name = %s", [age, name])
@@ -188,6 +190,7 @@ def test_nothing_is_due_beside_the_operator_or_when_switched_off(bare, db):
         await_compaction(bare, db, name)
 
 
+@pytest.mark.slow
 def test_a_manual_run_interrupts_the_automatic_one(bare, db):
     with bare.connect() as holder:
         name, _ = stall(db, holder)

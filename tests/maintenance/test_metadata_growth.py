@@ -188,7 +188,7 @@ def test_a_lost_response_is_resolved_after_another_server_moved_the_snapshot(res
     assert rest.value("SELECT count(*) FROM t WHERE id = 0") == 15
 
 
-@pytest.mark.slow(keep=["embedded"])
+@pytest.mark.slow
 def test_explicit_limits_expire_the_history(table):
     table.maintain("--task", "expire", "--older-than-hours", "0", "--retain-last", "100")
     table.maintain("--task", "orphans", *EVERYTHING_NOW)

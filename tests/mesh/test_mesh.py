@@ -115,6 +115,7 @@ def test_large_statements_on_the_path_wal(db):
     db[0].execute("DROP TABLE m.loaded")
 
 
+@pytest.mark.slow
 def test_columns_compare_alike_everywhere(mesh, db):
     for session in db:
         session.execute("CREATE SCHEMA IF NOT EXISTS m; CREATE COLLATION m.ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false)")
@@ -131,6 +132,7 @@ def found(session: psycopg.Connection) -> list[tuple[str, str]]:
     return session.execute("SELECT part, problem FROM coldfront.check() WHERE part IN ('mesh', 'publications', 'replication')").fetchall()
 
 
+@pytest.mark.slow
 def test_table_is_dropped_and_made_in_one_transaction(mesh, db, table):
     db[1].execute(f"INSERT INTO {table} VALUES (1, 1)")
     db[0].execute(f"BEGIN; DROP TABLE {table}; CREATE TABLE {table} (n int, w text) USING iceberg; INSERT INTO {table} VALUES (1, 'new'); COMMIT")
@@ -139,6 +141,7 @@ def test_table_is_dropped_and_made_in_one_transaction(mesh, db, table):
         wait_until("its row", lambda session=session: session.execute(f"TABLE {table}", prepare=False).fetchall() == [(1, "new")])
 
 
+@pytest.mark.slow
 def test_dropped_table_goes_when_its_reader_has_ended(mesh, db, table):
     with mesh.connect(2) as reader:
         reader.autocommit = False
@@ -152,6 +155,7 @@ def test_dropped_table_goes_when_its_reader_has_ended(mesh, db, table):
     assert [found(session) for session in db] == [[], [], []]
 
 
+@pytest.mark.slow
 def test_writers_of_all_servers_take_turns(mesh, db, table):
     """Each transaction reads the highest number and adds the next one, so that a lost turn would repeat one."""
     errors, turns, writers, name = [], 4, 2, reference(table)
@@ -220,6 +224,7 @@ def test_writers_obey_constraints_made_elsewhere(mesh, db, table):
     assert db[0].execute(f"TABLE {table}").fetchall() == [(1, 9, "none")]
 
 
+@pytest.mark.slow
 def test_ddl_does_not_wait_for_the_ddl_of_another_table(mesh, db, table):
     other = f"{table}_2"
     create(db[0], *other.split("."), "n int")
@@ -229,6 +234,7 @@ def test_ddl_does_not_wait_for_the_ddl_of_another_table(mesh, db, table):
     wait_until("the columns to appear", lambda: "b" in columns(db[1], table) and there(db[1], other) and "a" in columns(db[1], other))
 
 
+@pytest.mark.slow
 def test_maintenance_settings_follow_their_table(db, table):
     db[0].execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name, min_input_files) VALUES ('m', %s, 7)", [table[2:]])
     setting = f"SELECT min_input_files FROM coldfront.maintenance_config WHERE table_name = '{table[2:]}'"
@@ -330,6 +336,7 @@ def test_lost_acks_hang_nobody(mesh, db, table):
     assert rows(db[1], table) == [(0, 1)]
 
 
+@pytest.mark.slow
 def test_waiter_is_cancelled(mesh, db, table):
     with mesh.connect(0) as holder, mesh.connect(1) as waiter, mesh.connect(2) as next_one:
         holder.autocommit = False
@@ -560,7 +567,7 @@ def test_columns_change_while_rows_wait_elsewhere(mesh, db, waiting):
         db[2].execute("SELECT pg_reload_conf()")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("names, matches", [
     ("*", True), ('ANY 1 (standby, "*")', True), ("FIRST 1 (standby,ColdFront_1)", True), ('coldfront_10, "a * b"', False),
 ])  # fmt: skip

@@ -56,6 +56,7 @@ def trouble(sender, receiver) -> str | None:
     return value(receiver, f"SELECT trouble {definition}")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_owner_known", [True, False])
 def test_a_generated_column_does_not_run_as_a_superuser(servers, is_owner_known):
     first, second = servers
@@ -183,6 +184,7 @@ def problems(db, role: str, pattern: str) -> str:
         return str(db.execute("SELECT problem, remedy FROM coldfront.check() WHERE problem ~ %s", [pattern]).fetchall())
 
 
+@pytest.mark.slow
 def test_a_monitor_does_not_see_why_a_definition_was_not_applied(servers):
     first, second = servers
     for db, body in (first, ""), (second, "RAISE 'HIDDEN';"):
@@ -196,6 +198,7 @@ def test_a_monitor_does_not_see_why_a_definition_was_not_applied(servers):
     assert trouble(*servers) is None
 
 
+@pytest.mark.slow
 def test_a_monitor_does_not_see_the_greatest_value_of_a_serial_column(servers):
     first, second = servers
     run_as("app", "CREATE TABLE t (id bigserial) USING iceberg", first)
@@ -245,6 +248,7 @@ def test_a_table_does_not_take_over_another_role_s_sequence(servers):
     assert trouble(*servers) is None
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("revoked", "readers"), [("other, third CASCADE", []), ("third", ["other"])])
 def test_a_revoke_reaches_what_was_passed_on_at_another_server(servers, revoked, readers):
     first, second = servers
@@ -257,6 +261,7 @@ def test_a_revoke_reaches_what_was_passed_on_at_another_server(servers, revoked,
     assert value(second, "SELECT ARRAY(SELECT r FROM unnest('{other,third}'::name[]) AS r WHERE has_table_privilege(r, 't', 'SELECT'))") == readers
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("given", "taken"), [("GRANT SELECT ON t TO {}", "DROP OWNED BY {}"), ("ALTER TABLE t OWNER TO {}", "REASSIGN OWNED BY {} TO app")])
 def test_a_retired_role_loses_its_access_on_all_servers(servers, given, taken):
     first, second = servers

@@ -62,6 +62,7 @@ def test_keys_hold_across_servers(mesh, servers):
     assert first.execute("SELECT id > 2e12 FROM counters WHERE name > 'c' ORDER BY name").fetchall() == [(False,), (True,)]
 
 
+@pytest.mark.slow
 def test_a_constraint_is_refused_while_it_could_miss_undrained_rows(servers):
     first, second = servers
     first.execute("CREATE TABLE checked (a integer, b integer) USING iceberg; ALTER TABLE checked ADD CONSTRAINT later CHECK (b > 0) NOT VALID")
@@ -92,6 +93,7 @@ def test_a_rollback_and_a_prepared_transaction_leave_no_rows_behind(servers):
     second.execute("COMMIT PREPARED 'p'")
 
 
+@pytest.mark.slow
 def test_policies_triggers_and_columns_follow_and_undrained_rows_stay(servers):
     first, second = servers
     first.execute("SET ROLE app; CREATE TABLE notes (a integer, b integer, c text, owner name) USING iceberg; RESET ROLE")
@@ -129,6 +131,7 @@ def test_what_would_miss_the_rows_of_other_servers_is_refused(servers):
     fails(second, "CREATE TABLE child (id text REFERENCES late)", "0A000")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("origin", ["created", "adopted"])
 def test_the_table_of_a_function_is_a_real_table_on_the_other_server(servers, origin):
     first, second = servers

@@ -141,6 +141,7 @@ def replay_paused(standby: Postgres):
             db.execute("SELECT pg_wal_replay_resume()")
 
 
+@pytest.mark.slow
 def test_a_peer_and_its_standby_ask_for_a_drain(servers, a, b):
     t = servers.table()
     token = written(a, f"INSERT INTO {t} VALUES (1)")
@@ -209,6 +210,7 @@ def test_undrained_rows_do_not_spoil_later_tokens(servers, a, b):
     assert ids(b, t, written(a, f"INSERT INTO {u} VALUES (3)", "SELECT txid_current()")) == [1]
 
 
+@pytest.mark.slow
 def test_rows_that_never_reach_the_lake(servers, a, b):
     t = servers.table()
     assert ids(b, t, written(a, f"BEGIN; SAVEPOINT s; INSERT INTO {t} VALUES (1); ROLLBACK TO s; COMMIT")) == []
@@ -238,6 +240,7 @@ def test_a_token_waits_for_a_new_table(servers, admin, b):
         assert ids(db, "late", token) == [1]
 
 
+@pytest.mark.slow
 def test_a_commit_that_is_published_later(servers, admin, b):
     t = servers.table("lake")
     with CatalogProxy(servers.mesh.stack.weed.ports["iceberg"]) as proxy:
@@ -367,6 +370,7 @@ def test_a_transaction_does_not_wait_for_a_drain_that_it_blocks(servers, a, b):
     assert ids(b, t, token) == [1, 2]
 
 
+@pytest.mark.slow
 def test_a_hedged_read(servers):
     t = servers.table()
     router = Router(dsn("app", servers.heir, servers.b, servers.a), hedge_after_s=0.05)

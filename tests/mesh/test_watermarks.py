@@ -60,6 +60,7 @@ def pause(reader: psycopg.Connection) -> None:
     wait_until("replay to pause", lambda: value(reader, "SELECT pg_get_wal_replay_pause_state() = 'paused'"))
 
 
+@pytest.mark.slow(keep=1)
 def test_numbers_grow_with_committed_changes(own_stack, db, t):
     assert value(db, f"SELECT coldfront.served_watermark('{t}')") is None
     seen = []
@@ -126,7 +127,7 @@ def test_a_standby_goes_on_showing_what_it_showed(own_stack, db, standby, read):
     drop(own_stack, schema, "t")
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("how", ["SET", "transaction", "connection"])
 def test_a_standby_shows_what_a_token_stands_for(db, standby, t, how):
     """It waits for it, and the snapshot is one from after the wait."""
@@ -212,6 +213,7 @@ def test_a_session_never_goes_back(own_stack, db, standby, t):
     assert wrong == []
 
 
+@pytest.mark.slow(keep=1)
 def test_what_other_programs_commit_is_seen_by_the_next_read(own_stack, db, t):
     assert value(db, f"SELECT count(*) FROM {t}") == 0
     reference = value(db, "SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = %s", t.split(".")[0])
@@ -250,7 +252,7 @@ def test_a_standby_behind_drains_reads_its_own_state(db, standby):
             reader.execute("SELECT pg_wal_replay_resume()")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 def test_a_token_of_a_lost_state_is_refused(own_stack, db, t):
     """A standby that takes over honours the tokens of what it has received, and no others."""
     db.execute(f"INSERT INTO {t} VALUES (1)")

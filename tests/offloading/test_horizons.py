@@ -106,7 +106,7 @@ def site(store, request):
         made.keep = request.session.testsfailed > failed
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("production", ["has no job yet", "has a job", "has left the path"])
 def test_the_job_of_a_copy_spares_the_backups_of_production(site, production):
     backup, copy = site.backup(), site.backup()
@@ -129,6 +129,7 @@ def test_the_job_of_a_copy_spares_the_backups_of_production(site, production):
         assert not site.has_first_objects()
 
 
+@pytest.mark.slow
 def test_a_copy_keeps_the_backups_that_it_shares_with_its_original(site):
     site.give_up_objects()
     site.wait_days(10)
@@ -148,7 +149,7 @@ def test_a_copy_keeps_the_backups_that_it_shares_with_its_original(site):
         assert not site.has_first_objects()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("production", ["has no job yet", "has a job", "keeps a day", "has left the path"])
 def test_a_clone_of_a_running_machine_spares_the_backups_of_production(site, production):
     day, backup = site.day(), site.backup()
@@ -199,7 +200,7 @@ def test_a_date_takes_effect_when_a_later_run_confirms_it(site, server):
     assert not site.has_first_objects()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("copy", ["stays", "is dropped", "outlives its original", "gets its name", "names the bucket"])
 def test_a_template_copy_needs_no_job_of_its_own(site, copy):
     def is_listing(db):
@@ -439,6 +440,7 @@ def test_a_list_without_a_place_keeps_its_objects(site, store):
     assert not site.has_first_objects()
 
 
+@pytest.mark.slow
 def test_a_kept_day_of_release_0_6_outlives_a_reboot(site, store):
     day = site.day()
     day_ms = (day - date(1970, 1, 1)).days * DAY_S * 1000

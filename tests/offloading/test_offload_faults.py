@@ -24,7 +24,7 @@ def record_policy(db, bucket):
     db.execute("SELECT coldfront._write_lists()")
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("victim", ["compactor", "server"])
 @pytest.mark.parametrize("point", ["copied", "switched"])
 @pytest.mark.parametrize("direction", ["out", "across", "back"])
@@ -54,7 +54,7 @@ def test_a_kill_at_each_step(keyed_site, bucket_store, tmp_path, direction, poin
             assert differences(db, "facts") == differences(reader, "facts") == []
 
 
-@pytest.mark.slow(keep=["engine"])
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["engine", "server"])
 def test_a_kill_while_a_pass_uploads(keyed_site, bucket_store, victim):
     site, bucket, kills = keyed_site, bucket_store.new_bucket(), []
@@ -83,7 +83,7 @@ def is_upload(request):
     return request.method == "PUT" and request.path.endswith(".parquet")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["drops the object", "changes a byte", "refuses", "truncates"])
 def test_a_file_stays_unless_its_object_is_verified(keyed_site, bucket_store, fault):
     site, bucket = keyed_site, bucket_store.new_bucket()
@@ -122,7 +122,7 @@ def test_a_damaged_file_is_not_offloaded(keyed_site, bucket_store):
         assert large_files(site.pg) == [damaged]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("forgery", ["another object", "another bucket", "a flipped bit"])
 def test_a_forged_stub_file_gives_an_error(keyed_site, bucket_store, forgery):
     site, bucket, foreign = keyed_site, bucket_store.new_bucket(), bucket_store.new_bucket()
@@ -140,6 +140,7 @@ def test_a_forged_stub_file_gives_an_error(keyed_site, bucket_store, forgery):
     assert not [request for request in bucket_store.seen if foreign.split("/")[2] + "/" in request.path]
 
 
+@pytest.mark.slow
 def test_a_missing_object_gives_an_error_and_a_finding(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db:
@@ -155,6 +156,7 @@ def test_a_missing_object_gives_an_error_and_a_finding(keyed_site, bucket_store)
         assert [problem for _, problem, _ in findings(db, "buckets") if "lacks 1 objects" in problem]
 
 
+@pytest.mark.slow
 def test_lost_objects_are_found_in_the_background(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db:
@@ -173,6 +175,7 @@ def test_lost_objects_are_found_in_the_background(keyed_site, bucket_store):
         wait_until("the findings", lambda: db.execute(damaged).fetchall() == [("missing",), ("truncated",)])
 
 
+@pytest.mark.slow
 def test_a_pass_waits_for_its_bucket_and_keeps_the_rows(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db:

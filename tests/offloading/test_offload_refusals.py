@@ -64,6 +64,7 @@ def test_wrong_arguments(db, arguments, state, reason):
     assert "password" not in message
 
 
+@pytest.mark.slow(keep=4)
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [
@@ -117,6 +118,7 @@ def test_a_dry_run_says_what_would_move(site, db, bucket_store):
     assert bucket_store.objects(bucket, "") == {}
 
 
+@pytest.mark.slow
 def test_a_role_in_coldfront_admin_offloads_and_the_owner_sees_the_result(keyed_site, bucket_store):
     bucket = bucket_store.new_bucket()
     with keyed_site.connect() as db:
@@ -134,6 +136,7 @@ def test_a_role_in_coldfront_admin_offloads_and_the_owner_sees_the_result(keyed_
         assert [message for message in messages if "in buckets" in message]
 
 
+@pytest.mark.slow
 def test_a_copy_with_a_key_that_only_reads_says_what_protects_it(keyed_site, bucket_store):
     bucket = bucket_store.new_bucket()
     with keyed_site.connect() as db:
@@ -153,6 +156,7 @@ def test_a_copy_with_a_key_that_only_reads_says_what_protects_it(keyed_site, buc
         assert differences(db, "facts") == []
 
 
+@pytest.mark.slow
 def test_a_relocation_needs_the_files_back(keyed_site, bucket_store):
     target = keyed_site.pg.dir / "moved"
     relocation = f"SELECT coldfront.relocate_warehouse('{keyed_site.warehouse}')"
@@ -168,6 +172,7 @@ def test_a_relocation_needs_the_files_back(keyed_site, bucket_store):
         assert differences(mover, "facts") == []
 
 
+@pytest.mark.slow
 def test_a_dump_has_the_rows_but_not_the_bucket(keyed_site, bucket_store):
     bucket, server = bucket_store.new_bucket(), keyed_site.pg
     address, dump = f"host=127.0.0.1 port={server.port} user={server.user}", str(server.dir / "dump")
@@ -182,6 +187,7 @@ def test_a_dump_has_the_rows_but_not_the_bucket(keyed_site, bucket_store):
         assert db.execute(STATE).fetchone() == (0, 0)
 
 
+@pytest.mark.slow
 def test_a_copy_of_the_database_reads_the_files_and_becomes_independent(keyed_site, bucket_store):
     bucket = bucket_store.new_bucket()
     with keyed_site.connect() as db:

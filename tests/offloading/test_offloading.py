@@ -23,6 +23,7 @@ def placement(db, table):
     return db.execute("SELECT local_bytes, bucket_bytes FROM coldfront.offload_status WHERE relation = %s::regclass", [table]).fetchone()
 
 
+@pytest.mark.slow
 def test_files_leave_a_primary_and_its_standby_under_load(keyed_site, bucket_store):
     site, bucket, errors, stop = keyed_site, bucket_store.new_bucket(), [], threading.Event()
 
@@ -157,6 +158,7 @@ def test_only_files_with_old_rows_leave(keyed_site, bucket_store):
         assert differences(db, "events") == []
 
 
+@pytest.mark.slow
 def test_omitted_arguments_keep_their_values(keyed_site, bucket_store):
     bucket, megabyte = bucket_store.new_bucket(), 1024**2
 
@@ -215,6 +217,7 @@ def test_a_pass_and_a_compaction_log_only_stub_files(keyed_site, bucket_store):
         assert differences(db, "events") == []
 
 
+@pytest.mark.slow
 def test_an_older_snapshot_and_an_open_cursor_keep_reading(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db, site.connect() as reader:
@@ -276,6 +279,7 @@ def test_hot_rows_do_not_need_the_bucket(keyed_site, bucket_store):
         assert differences(db, "events") == []
 
 
+@pytest.mark.slow
 def test_a_table_that_is_restored_after_a_drop_keeps_its_policy(keyed_site, bucket_store):
     def restored_after(statement):
         db.execute("DROP TABLE facts")
@@ -294,6 +298,7 @@ def test_a_table_that_is_restored_after_a_drop_keeps_its_policy(keyed_site, buck
         assert restored_after(f"CALL coldfront.offload('{bucket}')") == [(bucket, None, False)]
 
 
+@pytest.mark.slow
 def test_an_erasure_names_the_objects_that_keep_the_rows(keyed_site, bucket_store):
     site, bucket = keyed_site, bucket_store.new_bucket()
     with site.connect() as db:

@@ -50,6 +50,7 @@ def offload_and_restore(site, bucket):
         assert differences(restored, "events") == []
 
 
+@pytest.mark.slow
 def test_azure(bucket_store, tmp_path):
     with running_azurite(tmp_path) as azure, Bare(SCRATCH / f"offload-azure-{os.getpid()}") as site:
         with site.connect() as db:
@@ -71,6 +72,7 @@ class AzuriteIO(PyArrowFileIO):
         return "abfss", container, f"{container}/{key}"
 
 
+@pytest.mark.slow
 def test_tables_are_published_on_azure(bucket_store, tmp_path):
     with running_azurite(tmp_path) as azure, Bare(SCRATCH / f"publish-azure-{os.getpid()}") as site, site.connect() as db:
         db.execute("SELECT coldfront.set_storage_secret_azure(%s)", [azure.connection_string()])
@@ -158,7 +160,7 @@ def test_a_warehouse_with_a_default_retention_takes_small_and_multipart_uploads(
         assert differences(db, "facts") == []
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["offloaded", "warehouse"])
 @pytest.mark.parametrize(
     ("status", "code", "problem", "remedy"),
@@ -194,6 +196,7 @@ def test_an_object_that_cannot_be_read_is_reported_with_its_cause(bucket_store, 
             assert differences(db, "facts") == db.execute("SELECT * FROM coldfront.check('1 min')").fetchall() == []
 
 
+@pytest.mark.slow
 def test_check_reports_a_warehouse_that_refuses_the_marks(bucket_store):
     with warehouse_in(bucket_store.new_bucket(), **{"coldfront.mark_interval": "1s"}) as site, site.connect() as db:
         db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [KEY, SECRET, bucket_store.url])

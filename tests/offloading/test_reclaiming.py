@@ -89,6 +89,7 @@ def is_whole(server):
         return differences(db, "facts") == []
 
 
+@pytest.mark.slow
 def test_objects_go_with_their_backups(site):
     yearly, day, first = site.backup(), site.today(), site.used()
     site.wait_days(20)
@@ -172,6 +173,7 @@ def test_a_clone_does_not_end_the_list_of_its_stopped_original(site):
     assert used <= site.objects()
 
 
+@pytest.mark.slow
 def test_a_restart_keeps_the_name_of_the_lists(site):
     site.pg.kill()
     site.pg.start()
@@ -193,6 +195,7 @@ def test_another_warehouse_setting_does_not_give_up_the_objects(site):
     assert used <= site.objects()
 
 
+@pytest.mark.slow
 def test_the_backup_job_needs_neither_the_servers_files_nor_a_former_bucket(site, store):
     former, site.bucket = site.bucket, store.new_bucket()
     with site.connect() as db:
@@ -219,7 +222,7 @@ def test_the_backup_job_needs_neither_the_servers_files_nor_a_former_bucket(site
     assert f"{former}: removed 0" in site.expire().stdout
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("doubt", ["no lists", "a damaged list", "an unreadable list", "a failed listing", "a key that cannot delete", "a day in the future"])
 def test_doubt_keeps_every_object(site, store, doubt):
     site.wait_days(20)

@@ -99,7 +99,7 @@ def t(keyed_site, bucket_store):
         yield Offloaded(keyed_site, bucket_store, db, bucket, stub, url, content)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["deleted stub", "damaged stub"])
 def test_a_stub_file_is_repaired_from_each_source(t, loss):
     intact = t.stub.read_bytes()
@@ -112,6 +112,7 @@ def test_a_stub_file_is_repaired_from_each_source(t, loss):
     assert t.is_whole()
 
 
+@pytest.mark.slow
 def test_a_standby_and_its_primary_repair_each_other(t):
     with recovery.standby_of(t.site) as standby, standby.connect() as reader:
         (own,) = stub_files(standby)
@@ -124,7 +125,7 @@ def test_a_standby_and_its_primary_repair_each_other(t):
         assert differences(reader, "facts") == differences(t.db, "facts") == []
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["deleted object", "damaged object"])
 def test_an_object_is_repaired_from_each_source(t, loss):
     replica, key = t.replicate(), bucket_and_key(t.url)["Key"]
@@ -137,7 +138,7 @@ def test_an_object_is_repaired_from_each_source(t, loss):
     assert t.is_whole()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["deleted stub, deleted object", "damaged stub, deleted object", "deleted object, key that only reads"])
 def test_a_file_returns_to_the_disk_if_its_object_cannot(t, loss):
     replica = t.replicate()
@@ -160,6 +161,7 @@ def test_no_stub_file_names_an_object_that_the_lists_have_given_up(t):
     assert (Path(t.file).read_bytes(), stub_files(t.site.pg)) == (t.content, {})
 
 
+@pytest.mark.slow
 def test_an_unfit_source_changes_nothing(t):
     create_files(t.db, "other", files=1)
     offload(t.db, t.bucket)
@@ -192,7 +194,7 @@ def test_only_a_reader_of_server_files_passes_a_source(t):
     assert t.repair() == "restored and sent"
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["deleted stub", "damaged stub"])
 def test_rows_are_not_given_up_while_their_object_is_intact(t, loss):
     def discard(*options):
@@ -244,7 +246,7 @@ def test_damaged_content_is_found_in_the_background(t):
     wait_until("the end of the finding", lambda: t.db.execute(damaged).fetchall() == [])
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("per_day", "objects"), [("0", 0), ("4MB", 1), ("1000TB", 3)])
 def test_the_background_reads_objects_within_its_budget(t, per_day, objects):
     create_files(t.db, "other", files=2)
@@ -256,6 +258,7 @@ def test_the_background_reads_objects_within_its_budget(t, per_day, objects):
     assert len(reads) == len(set(reads)) == objects
 
 
+@pytest.mark.slow
 def test_a_standby_reads_no_objects_in_the_background(t):
     with recovery.standby_of(t.site) as standby, standby.connect() as reader:
         t.store.seen.clear()

@@ -340,6 +340,7 @@ def test_who_may_ask(setup: Setup) -> None:
         setup.run("DROP OWNED BY stranger")
 
 
+@pytest.mark.slow
 def test_what_grant_maintenance_gives_is_enough(setup: Setup) -> None:
     """For a role without any other right, from the registration on."""
     with setup.stack.connect() as db:

@@ -84,6 +84,7 @@ def test_a_database_without_the_extension_is_visited_once(bare: Bare) -> None:
     assert transactions(bare, databases) == before
 
 
+@pytest.mark.slow
 def test_two_phase_commits_bring_no_worker_back(bare: Bare) -> None:
     busy, idle = create_database(bare), create_database(bare)
     await_first_visits(bare, [busy, idle])
@@ -190,6 +191,7 @@ def test_transaction_timeout_ends_no_worker(bare: Bare) -> None:
     assert re.findall(r"coldfront \w+\|.*transaction timeout", log_since(bare, start)) == []
 
 
+@pytest.mark.slow
 def test_statements_on_heap_tables_keep_no_lock_on_the_extension_s_tables() -> None:
     locked = "SELECT relation::regclass::text FROM pg_locks WHERE pid = pg_backend_pid() AND relation::regclass::text LIKE 'coldfront%'"
     with Bare(SCRATCH / f"heap-statements-{os.getpid()}") as bare, bare.connect() as db:
@@ -199,6 +201,7 @@ def test_statements_on_heap_tables_keep_no_lock_on_the_extension_s_tables() -> N
         assert db.execute(locked).fetchall() == []
 
 
+@pytest.mark.slow
 def test_the_names_of_the_extension_mean_nothing_without_it(bare: Bare) -> None:
     with bare.connect(dbname=create_database(bare)) as db:
         db.execute("CREATE EXTENSION coldfront; CREATE TABLE public.t (id int) USING iceberg")

@@ -83,6 +83,7 @@ def test_the_figures_of_a_tiered_table_follow_passes_and_deletions(bare, db, met
     assert_figures(db, 2000, 7000)
 
 
+@pytest.mark.slow
 def test_the_saving_of_an_iceberg_table_comes_from_its_statistics(db):
     db.execute(f"CREATE TABLE t {COLUMNS} USING iceberg; INSERT INTO t {ROWS}")
     db.execute("SELECT coldfront.drain('t')")

@@ -62,6 +62,7 @@ def create(db: psycopg.Connection, columns: str, rows: str) -> str:
     return table
 
 
+@pytest.mark.slow(keep=2)
 def test_a_concurrent_reindex_looks_for_duplicates(db: psycopg.Connection) -> None:
     table = create(db, "id int PRIMARY KEY", "(1), (2)")
     db.execute("SELECT coldfront.raw_query(%s)", [f"INSERT INTO ice.{table} VALUES (1)"])
@@ -69,6 +70,7 @@ def test_a_concurrent_reindex_looks_for_duplicates(db: psycopg.Connection) -> No
     db.execute(f"DROP TABLE {table}")
 
 
+@pytest.mark.slow(keep=2)
 def test_a_deferred_default_is_protected(db: psycopg.Connection, catalog: SqlCatalog) -> None:
     table = create(db, "id int", "(1), (2)")
     db.execute(f"ALTER TABLE {table} ADD n int DEFAULT 5")
@@ -91,6 +93,7 @@ def switch_maintenance(db: psycopg.Connection, value: str) -> None:
     db.execute("SELECT pg_reload_conf()")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("program", WORK)
 def test_stopping_maintenance_ends_only_the_sessions_of_its_program(bare: Bare, program: str) -> None:
     (progress, statements), table, name = WORK[program], f"public.t{next(_numbers)}", f"coldfront-{program}"

@@ -57,6 +57,7 @@ def run(bare: Bare, user: str | None, *statements: str) -> None:
             db.execute(statement)
 
 
+@pytest.mark.slow
 def test_automatic_analysis(bare: Bare) -> None:
     run(bare, "app", HOSTILE.format("PERFORM FROM z.t"))
     try:
@@ -68,6 +69,7 @@ def test_automatic_analysis(bare: Bare) -> None:
         run(bare, None, "ALTER SYSTEM RESET coldfront.auto_maintenance", "SELECT pg_reload_conf()")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("cache", CACHES)
 @pytest.mark.parametrize("expression", ["z.f(id)", "id * z.f(1)"], ids=["inlined", "folded"])
 def test_the_session_of_an_administrator(bare: Bare, cache: str, expression: str) -> None:

@@ -64,6 +64,7 @@ def create_tables(bare: Bare, victim: str | None, way: str) -> None:
     run(bare, "app", HOSTILE.format(action))
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("victim", "way"), [("other", "call"), (None, "call"), (None, "validator")])
 def test_automatic_analysis(bare: Bare, victim: str | None, way: str) -> None:
     create_tables(bare, victim, way)
@@ -76,18 +77,21 @@ def test_automatic_analysis(bare: Bare, victim: str | None, way: str) -> None:
         run(bare, None, "ALTER SYSTEM RESET coldfront.auto_maintenance", "SELECT pg_reload_conf()")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("way", WAYS)
 def test_a_shared_process_in_which_postgresql_becomes_the_owners(bare: Bare, way: str) -> None:
     create_tables(bare, "other", way)
     run(bare, None, "SELECT coldfront._enter_own_session('coldfront-compactor')", *["REINDEX TABLE app.t", "REINDEX TABLE z.t"] * 2)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("then", [AS_OWNER.format("z"), "SELECT z.f(1)"], ids=["as its owner", "as the administrator"])
 def test_the_session_of_an_administrator(bare: Bare, then: str) -> None:
     create_tables(bare, "other", "call")
     run(bare, None, *[AS_OWNER.format("app"), then] * 2)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("end", ["", "; RAISE 'failed'"], ids=["success", "failure"])
 def test_a_call_that_the_administrator_has_prepared_earlier(bare: Bare, end: str) -> None:
     """The second search path would have the function compiled again, although the administrator has called it first."""

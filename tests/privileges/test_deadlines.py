@@ -139,7 +139,7 @@ def test_a_refresh_of_a_published_table_evaluates_no_index(keyed_site, bucket_st
         await_row(db, "the refresh", "SELECT 1 FROM coldfront.published_tables WHERE (state, row_count) = ('ok', 2)")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("hang", HANGS)
 def test_the_rebuild_of_an_empty_index_does_not_stop_the_drains(bare: Bare, hang: str) -> None:
     rows = "INSERT INTO t (v) SELECT generate_series(1, 3000)"
@@ -154,6 +154,7 @@ def test_the_rebuild_of_an_empty_index_does_not_stop_the_drains(bare: Bare, hang
     await_other_s_work(bare)
 
 
+@pytest.mark.slow
 def test_an_erasure_that_waits_does_not_stop_the_compactor(bare: Bare) -> None:
     run(bare, "app", table("t", method="iceberg"))
     with bare.connect(user="app") as idle, bare.connect(user="app") as app, bare.connect() as db:
@@ -168,7 +169,7 @@ def test_an_erasure_that_waits_does_not_stop_the_compactor(bare: Bare) -> None:
         erasure.works()
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("expression", WITHOUT_PLPGSQL)
 def test_code_without_a_procedural_function_has_a_deadline(bare: Bare, expression: str) -> None:
     run(bare, "app", "CREATE FUNCTION wrapped(int) RETURNS boolean IMMUTABLE LANGUAGE sql AS 'SELECT pg_sleep(1000) IS NULL FROM pg_am'", table("t"))
@@ -183,7 +184,7 @@ def test_code_without_a_procedural_function_has_a_deadline(bare: Bare, expressio
             assert operator.execute(db.execute(OVERDUE).fetchone()[1]).fetchall()
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("command", ["REINDEX TABLE t", "REINDEX TABLE CONCURRENTLY t", "VACUUM FULL t", "VACUUM (ANALYZE) t"])
 def test_the_deadline_applies_where_postgresql_becomes_the_owner(bare: Bare, command: str) -> None:
     run(bare, "app", table("t"), "CREATE INDEX ON t (f(v))", FUNCTION.format(HANGS["catch"]))
@@ -194,6 +195,7 @@ def test_the_deadline_applies_where_postgresql_becomes_the_owner(bare: Bare, com
         assert "public.f(integer)" in db.execute(OVERDUE).fetchone()[0]
 
 
+@pytest.mark.slow
 def test_long_work_whose_calls_return_is_not_canceled(bare: Bare) -> None:
     run(bare, "app", table("t", 300), "CREATE INDEX ON t (f(v))", FUNCTION.format("PERFORM pg_sleep(0.02);"))
     configure(bare, SHORT)
@@ -207,6 +209,7 @@ def test_a_client_has_no_deadline_and_cannot_change_that_of_others(bare: Bare) -
         fails(app, "SET coldfront.owner_code_timeout = '1h'", "42501")
 
 
+@pytest.mark.slow
 def test_slow_functions_of_many_tables_do_not_take_every_turn(bare: Bare) -> None:
     """No call is late, but the work on each table would take ten minutes."""
     for number in range(3):
@@ -221,6 +224,7 @@ def test_slow_functions_of_many_tables_do_not_take_every_turn(bare: Bare) -> Non
         assert db.execute("SELECT error FROM coldfront.rollup_state WHERE error !~ 'other long work'").fetchall() == []
 
 
+@pytest.mark.slow
 def test_rollups_of_built_in_functions_do_not_take_every_turn(bare: Bare) -> None:
     """Each page takes a few milliseconds, so nothing stalls, but each refresh would take minutes."""
     run(bare, "app", f"CREATE TABLE wide ({COLUMNS}) WITH (fillfactor = 10); INSERT INTO wide (v) SELECT generate_series(1, 100000)")
@@ -260,6 +264,7 @@ def test_a_pass_with_slow_functions_steps_aside(bare: Bare) -> None:
         await_other_s_work(bare, dbname="second")
 
 
+@pytest.mark.slow
 def test_an_owner_gets_one_long_build_of_built_in_functions(bare: Bare) -> None:
     """Nothing stalls and no function of the owner runs, but each build would take many minutes."""
     for name in "ab":
@@ -290,6 +295,7 @@ def test_many_locked_tables_cost_a_round_one_wait(bare: Bare) -> None:
         assert db.execute(HAS_PASSED, ["sound"]).fetchone()
 
 
+@pytest.mark.slow
 def test_a_rollup_that_steps_aside_in_every_round_does_not_take_the_turn_of_the_programs(bare: Bare) -> None:
     """As with the defaults, each refresh is longer than the timeout, and has ended before the next round."""
     run(bare, "app", table("slow", 80), ROLLUP.format("slow_daily", "public.f(v)", "slow"))
@@ -309,7 +315,7 @@ def test_a_long_batch_of_a_rollup_steps_aside_without_a_place(bare: Bare) -> Non
     await_other_s_work(bare)
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("statement", ["LOCK {}", "TRUNCATE {}", "DROP TABLE {}", "ALTER TABLE {} ADD w int"], ids=["lock", "truncate", "drop", "alter"])
 @pytest.mark.parametrize("is_urgent", [False, True], ids=["periodic", "urgent"])
 def test_a_locked_table_does_not_stop_the_drains(bare: Bare, statement: str, is_urgent: bool) -> None:
@@ -374,6 +380,7 @@ def crowded() -> Iterator[Bare]:
         yield made
 
 
+@pytest.mark.slow
 def test_a_long_build_gives_the_last_worker_slot_to_a_drain(crowded: Bare) -> None:
     run(crowded, "app", table("t", 6000, "iceberg"), "SELECT coldfront.drain('t')", "CREATE INDEX ON t (f(v)); GRANT SELECT ON t TO other")
     run(crowded, "app", FUNCTION.format("IF session_user <> 'other' THEN PERFORM pg_sleep(0.03); END IF;"))
@@ -390,6 +397,7 @@ def test_a_long_build_gives_the_last_worker_slot_to_a_drain(crowded: Bare) -> No
         wait_until("the drain", lambda: look_up("SELECT 1 FROM coldfront.snapshots('sound')"), 60)
 
 
+@pytest.mark.slow
 def test_commits_that_wait_for_the_lake_give_the_last_worker_slot_to_a_round(crowded: Bare) -> None:
     run(crowded, "app", table("t", method="iceberg"))
     run(crowded, "other", table("sound"), TIER.format("sound"))
@@ -413,6 +421,7 @@ def test_the_remedy_keeps_a_function_on_which_nothing_seems_to_depend(bare: Bare
     run(bare, "other", "INSERT INTO t (v) VALUES (0)")
 
 
+@pytest.mark.slow
 def test_an_operator_s_archiver_goes_on_to_the_next_table(bare: Bare) -> None:
     run(bare, "app", table("a"), "CREATE INDEX ON a ((v + f(1)))", TIER.format("a"), FUNCTION.format(HANGS["catch"]))
     run(bare, "other", table("b"), TIER.format("b"))
@@ -422,6 +431,7 @@ def test_an_operator_s_archiver_goes_on_to_the_next_table(bare: Bare) -> None:
         assert db.execute(HAS_PASSED, ["b"]).fetchone()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("end", ["", "RAISE 'the end';"], ids=["commit", "abort"])
 def test_a_function_cannot_release_the_locks_of_its_session(bare: Bare, end: str) -> None:
     held = "SELECT classid, objid, mode FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid() ORDER BY 1, 2"

@@ -93,6 +93,7 @@ def test_the_owner_of_a_source_gains_nothing_from_a_superuser_s_rollup(bare, sch
     assert value(superuser, "SELECT sum(total) FROM _r_stored") == 55
 
 
+@pytest.mark.slow
 def test_the_new_owner_of_a_rollup_gets_no_other_table(bare, schema, db, superuser):
     db.execute(f"{TABLE}; CREATE SCHEMA {schema}_shared")
     db.execute(ROLLUP)
@@ -117,6 +118,7 @@ def test_a_schema_without_relations_of_other_roles_is_renamed_during_maintenance
     assert value(db, f"SELECT count(*) FROM {schema}_old.t") == 10
 
 
+@pytest.mark.slow
 def test_an_uncommitted_rename_of_a_schema_stops_no_maintenance(bare, schema, db, other, superuser):
     other.execute(TABLE)
     db.execute(f"BEGIN; ALTER SCHEMA {schema} RENAME TO {schema}_old")

@@ -120,7 +120,7 @@ def allowed_uses(db, name):
     return [statement for statement in statements if not is_refused(db, statement)]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 def test_no_file_of_any_feature_can_be_used(site, db):
     # A key that cannot delete leaves this empty object, which nothing reads.
     everything = [name for name in site.urls() + site.paths() if not name.endswith("/publication.probe")]
@@ -134,7 +134,7 @@ def test_no_file_of_any_feature_can_be_used(site, db):
     assert [name for name in kinds.values() if not is_refused(db, f"COPY mine TO '{name}' (FORMAT parquet)")] == []
 
 
-@pytest.mark.slow(keep=["stranger"])
+@pytest.mark.slow
 def test_offloaded_rows_stay_hidden_from_patterns(site, db):
     root = site.bucket.rpartition("/")[0]
     patterns = [f"{site.bucket}/files/*/*.parquet", f"{site.former}/files/*/*.parquet", f"{root}/**/*.parquet", f"{root}/*/f*/*/no*.parquet"]
@@ -161,6 +161,7 @@ def test_no_spelling_reaches_them(site, db):
     fails(db, f"COPY mine FROM '{url.replace('s3:/', site.store.url)}'", "0A000")
 
 
+@pytest.mark.slow(keep=1)
 def test_no_file_takes_the_name_of_a_directory(site, db):
     """MinIO would leave the directory out of its listings, so the guard would miss a table, and an expiry the list of a server."""
     urls = [url.split("/") for url in site.urls()]
@@ -173,7 +174,7 @@ def test_no_file_takes_the_name_of_a_directory(site, db):
         db.execute(f"COPY mine TO '{empty}/servers/web' (FORMAT csv)")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 def test_a_user_s_own_files_can_have_similar_names(site, db):
     own = ["files/a", "files/2027/a", "data/a", "metadata/a", "invoices/data/a", "servers/web/a", "tables/a/b/c/a", "expiries/a", f"x/{uuid.uuid4()}"]
     local = site.bare.run_dir / "own"

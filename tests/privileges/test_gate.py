@@ -122,7 +122,7 @@ def test_a_dry_run_on_a_temporary_table_gains_nothing(site: Site) -> None:
     )
 
 
-@pytest.mark.slow(keep=["partitions"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", TABLES)
 def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> None:
     is_tiered, count = not kind.startswith("iceberg"), "SELECT count(*) FROM t"
@@ -181,6 +181,7 @@ ESCAPES = {
 }
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize("escape", ESCAPES)
 @pytest.mark.parametrize("kind", ["rows", "partitions"])
 def test_an_owner_s_code_cannot_change_the_table_in_the_middle_of_a_step(site: Site, kind: str, escape: str) -> None:
@@ -201,6 +202,7 @@ STRANGER = {
 }
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("owner", ["app", None])
 def test_another_role_s_session_never_becomes_the_owner(site: Site, owner: str | None) -> None:
     """PL/pgSQL keeps the types with which a session has first compiled a function."""
@@ -224,6 +226,7 @@ def test_another_role_s_session_never_becomes_the_owner(site: Site, owner: str |
     site.run("DROP TABLE t", user=owner)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["iceberg", "rows"])
 def test_the_owner_of_a_type_does_not_run_the_code_of_the_tables_that_use_it(site: Site, kind: str) -> None:
     site.run("CREATE DOMAIN theirs AS int; CREATE TYPE label AS ENUM ('a', 'z')", user="other")
@@ -268,6 +271,7 @@ def test_a_capture_never_converts_a_value(site: Site) -> None:
         fails(db, f"SELECT coldfront._attempt_open('{site.schema}', 't', coldfront._next_cutoff('{site.schema}', 't'))", "40001")
 
 
+@pytest.mark.slow
 def test_a_writer_checks_a_bulk_load_with_its_own_privileges(site: Site) -> None:
     site.run(
         """CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1; REVOKE ALL ON FUNCTION one FROM PUBLIC; GRANT ALL ON FUNCTION one TO other;
@@ -322,6 +326,7 @@ def test_an_inlined_function_finds_no_name_that_its_owner_cannot(site: Site) -> 
     assert "schema closed" in site.fails("SELECT coldfront._ddl('t'::regclass, 'ALTER TABLE t ADD CHECK (f(id) > 0)')", DENIED, None)
 
 
+@pytest.mark.slow
 def test_check_names_the_function_that_a_pass_may_not_call(site: Site) -> None:
     site.run("CREATE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'", user="other")
     site.run(TABLES["rows"], ROWS, "CREATE INDEX ON t ((id + f()))", TIER)
@@ -347,6 +352,7 @@ def test_an_owner_needs_no_privilege_on_its_schema_or_its_table(site: Site) -> N
     site.assert_quiet()
 
 
+@pytest.mark.slow
 def test_a_partition_of_an_administrator_s_table_is_read_as_its_own_owner(site: Site) -> None:
     site.run(f"CREATE TABLE t (id int, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}; ALTER TABLE t_old OWNER TO app", user=None)
     site.run("CREATE INDEX ON t_old ((id + canary()))")
@@ -356,7 +362,7 @@ def test_a_partition_of_an_administrator_s_table_is_read_as_its_own_owner(site: 
     assert site.run("SELECT lake_rows FROM coldfront.table_size('t')", user=None) == 30
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", ["app", None])
 def test_untiering_defines_a_stranger_s_view_as_that_stranger(site: Site, owner: str | None) -> None:
     site.run(f"CREATE TABLE t (id int, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}; {BY_PARTITIONS}", user=owner)
@@ -386,6 +392,7 @@ def test_untiering_defines_a_stranger_s_view_as_that_stranger(site: Site, owner:
     assert " FROM t;" in site.run("SELECT pg_get_viewdef('v')") and site.run("SELECT count(*) FROM t", user=owner) == 40
 
 
+@pytest.mark.slow
 def test_untiering_creates_no_partition_where_the_owner_could_not(site: Site) -> None:
     site.create("partitions")
     site.run(BY_PARTITIONS)
@@ -402,6 +409,7 @@ def test_untiering_creates_no_partition_where_the_owner_could_not(site: Site) ->
     assert f"GRANT CREATE ON SCHEMA {site.schema} TO app" in site.fails("CALL coldfront.untier_table('t')", DENIED)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_granted", [False, True])
 def test_the_archiver_uses_the_default_tablespace_only_if_the_owner_may(site: Site, is_granted: bool) -> None:
     """The owner of a database can set the default for all its sessions."""
@@ -423,6 +431,7 @@ def test_the_archiver_uses_the_default_tablespace_only_if_the_owner_may(site: Si
     assert site.run(f"SELECT count(*) > 0 FROM pg_class JOIN pg_tablespace AS s ON s.oid = reltablespace WHERE spcname = '{space}'") == is_granted
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("user", ["app", None])
 def test_a_rollback_checks_the_bounds_of_a_partition_as_its_owner(site: Site, user: str | None) -> None:
     """Loading the key of the parent checks the domain, which has only built-in functions."""
@@ -440,6 +449,7 @@ def test_a_rollback_checks_the_bounds_of_a_partition_as_its_owner(site: Site, us
     assert site.run("SELECT array_agg(id) FROM p") == [1]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("parent_owner", ["app", "other"])
 def test_an_administrator_s_rollback_checks_keys_as_their_owners(site: Site, parent_owner: str) -> None:
     site.run(
@@ -458,6 +468,7 @@ def test_an_administrator_s_rollback_checks_keys_as_their_owners(site: Site, par
     site.assert_quiet()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("owner", ["app", None])
 def test_the_owner_of_a_referenced_table_gains_nothing_from_new_partitions(site: Site, owner: str | None) -> None:
     site.run("CREATE TABLE p AS SELECT generate_series(1, 40) AS id; ALTER TABLE p ADD PRIMARY KEY (id); GRANT SELECT, REFERENCES ON p TO app", user="other")

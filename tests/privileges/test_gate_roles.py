@@ -36,6 +36,7 @@ def test_an_owner_s_code_in_a_superuser_s_reindex_is_no_superuser_s_client(site:
         site.run("ALTER EXTENSION coldfront DROP FUNCTION coldfront._definer(); DROP FUNCTION coldfront._definer()", user=None)
 
 
+@pytest.mark.slow
 def test_the_owner_s_code_cannot_undo_set_role(site: Site) -> None:
     """A superuser's session works as the owner, whose index tries to get back to the login's role."""
     site.run(
@@ -117,6 +118,7 @@ LATECOMERS = {
 }
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("kind", LATECOMERS)
 def test_a_stored_expression_is_not_parsed_again_with_another_role_s_code(site: Site, kind: str) -> None:
     definition, latecomer = LATECOMERS[kind]
@@ -147,7 +149,7 @@ NAME_CHANGES = {
 }
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", NAME_CHANGES)
 def test_no_name_changes_its_meaning_between_the_check_and_the_statement(site: Site, change: str) -> None:
     site.run("CREATE TYPE mood AS ENUM ('fine', 'bad')", user="other")
@@ -174,6 +176,7 @@ def test_a_migration_does_not_wait_for_work_that_it_cannot_redirect(site: Site) 
         site.run(overload.format("date"), user="other")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "dependent",
     [
@@ -193,7 +196,7 @@ def test_a_type_in_a_dependent_s_literal_keeps_its_name(site: Site, dependent: s
             site.run("ALTER TYPE mood RENAME TO former", user="other")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("dependent", "latecomer"),
     [
@@ -248,6 +251,7 @@ def test_the_gate_runs_only_the_code_of_another_role_that_a_definition_uses(site
     site.run("ALTER TABLE t ADD c checked, ADD CHECK (m::text <> '')", query.format("m::text, id::checked"), user=None)
 
 
+@pytest.mark.slow
 def test_list_partitions_compare_their_keys_as_the_type_does(site: Site) -> None:
     site.run(
         f"""CREATE EXTENSION citext; CREATE TABLE source (k citext); INSERT INTO source VALUES ('EU'), ('us'), ('US');

@@ -69,6 +69,7 @@ def reports(bare: Bare, user: str | None, names: list[str]) -> dict[str, str]:
         return {name: str(db.execute(f"SELECT r::text FROM coldfront.{name} AS r").fetchall()) for name in names}
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("program", ["coldfront-archiver", "coldfront-compactor"])
 def test_no_role_passes_for_a_program(bare: Bare, program: str) -> None:
     with connect(bare, "app", application_name=program) as db:
@@ -80,7 +81,7 @@ def test_no_role_passes_for_a_program(bare: Bare, program: str) -> None:
         assert run(bare, "monitor", "SELECT usename FROM coldfront.stat_activity") == [("keeper",)]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "call", ["coldfront.raw_query('SELECT 1')", "coldfront._loopback('SELECT 1')", "coldfront.set_storage_secret('a', 'b')", "other.closed()"]
 )
@@ -141,6 +142,7 @@ def test_a_column_name_is_no_statement_in_a_mesh(bare: Bare) -> None:
         assert db.execute(f"SELECT coldfront._missing_object_statements({known})", [columns]).fetchone() == ('CREATE SEQUENCE app."A b";',)
 
 
+@pytest.mark.slow
 def test_only_owners_and_administrators_see_the_error_of_a_pass(bare: Bare) -> None:
     run(bare, "app", PARTITIONS, "INSERT INTO t VALUES (1, '2020-06-01', NULL, 'HIDDEN')", BY_PARTITIONS, "UPDATE t SET day = 'infinity'")
     Archiver(bare, bare.dir).run("app.t", code=1)
@@ -180,6 +182,7 @@ def test_no_stored_error_reaches_a_monitor_or_a_reader(bare: Bare) -> None:
                 fails(db, f"TABLE {toast}", "42501")
 
 
+@pytest.mark.slow
 def test_a_writer_does_not_see_why_a_drain_fails(bare: Bare) -> None:
     """The sessions that are open keep their warehouse, and the drain worker gets the absent one."""
     run(bare, "app", ICEBERG, "GRANT USAGE ON SCHEMA app TO other; GRANT ALL ON t TO other")
@@ -231,7 +234,7 @@ def test_absurd_statistics_break_no_report(bare: Bare, rows: str) -> None:
     assert (hot_rows, state) == (pytest.approx(30000, rel=0.1), "ok")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("table", "column"), [(BY_ROWS, "'xmin', hot_fraction => 0.5"), (PARTITIONS, "'ts'")], ids=["rows", "partitions"])
 def test_an_absurd_period_breaks_no_report(bare: Bare, table: str, column: str) -> None:
     run(bare, "app", table, (BY_PARTITIONS if table == PARTITIONS else TIER).replace("'ts'", column))
@@ -290,7 +293,7 @@ HOSTILE = {
 }
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("body", HOSTILE)
 def test_no_report_calls_the_function_of_an_index(bare: Bare, body: str) -> None:
     function = "CREATE OR REPLACE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN {}; RETURN $1; END$$"
@@ -304,6 +307,7 @@ def test_no_report_calls_the_function_of_an_index(bare: Bare, body: str) -> None
         run(bare, "app", function.format("NULL"))
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("body", ["cancels", "fails", "sleeps"])
 def test_an_error_of_a_function_ends_neither_advice_nor_a_verification(bare: Bare, body: str) -> None:
     function = "CREATE OR REPLACE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN {}; RETURN 1; END$$"

@@ -168,6 +168,7 @@ def test_default_privileges_suffice_for_security_invoker(db):
     db.execute("SELECT coldfront.release_iceberg_table(current_schema, 't')")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("revoke", ["t, t_new", "ALL TABLES IN SCHEMA {}"])
 def test_a_revoke_reaches_the_parts(bare, db, revoke):
     define(db, "partitions")
@@ -209,6 +210,7 @@ def test_policies_cover_all_parts(bare, db, form, is_first):
     assert ("SELECT FROM _t_cold" in exposed(db, "auditor")) == (form == "partitions")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["wal", "lake", "rows"])
 def test_forced_policies_also_restrict_the_owner(bare, db, form):
     define(db, form)
@@ -222,6 +224,7 @@ def test_forced_policies_also_restrict_the_owner(bare, db, form):
     assert f"statistics of {foreign_table(db)}" in exposed(db, "owner")
 
 
+@pytest.mark.slow
 def test_new_partitions_capture_tables_and_the_end_of_tiering(bare, db):
     define(db, "partitions")
     restrict(db, own_tables("partitions"))
@@ -279,6 +282,7 @@ def test_errors_show_no_hidden_values(bare, db, form):
         assert fails(db, "SET ROLE owner; CREATE UNIQUE INDEX ON t (secret)", "23505").diag.message_detail == "Duplicate keys exist."
 
 
+@pytest.mark.slow
 def test_a_failed_pass_shows_monitors_no_key(bare, db):
     define(db, "partitions")
     db.execute("UPDATE t SET secret = 'hidden'; ALTER TABLE t ADD UNIQUE (id, ts, secret)")
@@ -301,6 +305,7 @@ def test_app_access_covers_a_table_instead_of_its_partitions(bare, db):
     assert count_as(db, "app") == 20 and exposed(db, "app") == set()
 
 
+@pytest.mark.slow
 def test_a_role_that_could_dump_the_partitions_still_can(bare, db):
     define(db, "partitions")
     restrict(db, ["t"])

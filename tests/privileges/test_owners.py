@@ -100,7 +100,7 @@ def shown(db: psycopg.Connection) -> list[int]:
     return [value(db, f"SELECT count(*) FROM coldfront.{report}") for report in REPORTS]
 
 
-@pytest.mark.slow(keep=["rows"])
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_an_owner_follows_the_guide(bare, db, superuser, method):
     create(db, method)
@@ -149,7 +149,7 @@ def test_tiering_needs_the_right_to_create_tables_and_all_partitions(db, superus
     assert f"does not own {schema}.t_old" in describe(fails(db, tier("partitions"), DENIED))
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "first_pass_size"), [("rows", -1), ("rows", 0), ("partitions", -1)])
 def test_the_owner_s_code_runs_as_the_owner(bare, schema, db, superuser, method, first_pass_size, tmp_path):
     def call(statement: str) -> None:
@@ -218,7 +218,7 @@ def test_the_session_of_a_program_refuses_a_user_s_code(db, superuser, schema):
         assert "privileged code must not" in describe(fails(superuser, statement, DENIED))
 
 
-@pytest.mark.slow(keep=["partitions"])
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_an_owner_s_dump_comes_back_tiered(bare, schema, db, method, tmp_path):
     def run(program: str, *arguments: str) -> None:
@@ -286,7 +286,7 @@ def replaced(superuser: psycopg.Connection) -> list[str]:
     return [remedy for (remedy,) in superuser.execute("SELECT remedy FROM coldfront.check() WHERE part = 'tiering'")]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_a_table_that_replaces_a_tiered_one_is_reported(bare, schema, db, superuser, method, tmp_path):
     hints = []
@@ -341,6 +341,7 @@ def test_advice_runs_the_code_of_a_table_as_its_owner(db, superuser):
         assert found.fetchall() == [("ts", None)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("method", METHODS)
 def test_operators_on_the_search_path_do_not_serve_privileged_statements(bare, schema, db, superuser, method, tmp_path):
     create(db, method)
@@ -385,7 +386,7 @@ def test_the_predicate_of_an_index_is_not_estimated_with_privileges(bare, schema
             session.execute(TIER.replace(")", ", dry_run => true)"))
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", ["db", "superuser"])
 def test_a_referencing_table_gains_nothing_from_the_owner(request, bare, schema, owner, tmp_path):
     db = request.getfixturevalue(owner)
@@ -401,6 +402,7 @@ def test_a_referencing_table_gains_nothing_from_the_owner(request, bare, schema,
     assert value(db, "SELECT count(*) FROM t") == 40
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("method", METHODS)
 def test_the_owner_of_a_partition_gains_nothing_from_a_pass(bare, schema, db, superuser, method, tmp_path):
     create(superuser, "partitions")
@@ -413,6 +415,7 @@ def test_the_owner_of_a_partition_gains_nothing_from_a_pass(bare, schema, db, su
     superuser.execute("CALL coldfront.untier_table('t')")
 
 
+@pytest.mark.slow
 def test_a_cast_is_not_inlined_into_a_privileged_statement(bare, schema, db, tmp_path):
     create(db, "partitions")
     db.execute("""CREATE DOMAIN mine AS int CHECK (current_user = 'app'); CREATE TYPE label AS ENUM ('a');
@@ -453,6 +456,7 @@ def test_the_default_role_of_a_database_stops_no_program_and_no_link_of_a_mesh(b
         superuser.execute(f"ALTER DATABASE {info.dbname} RESET role")
 
 
+@pytest.mark.slow
 def test_the_domain_of_a_list_key_is_checked_as_the_owner(bare, schema, db, superuser, tmp_path):
     db.execute("""CREATE DOMAIN region AS text CHECK (current_user = 'app');
                   CREATE TABLE t (r region, ts timestamptz) PARTITION BY LIST (r);

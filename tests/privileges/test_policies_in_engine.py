@@ -66,7 +66,7 @@ def answers(db, queries):
     return [sorted(db.execute(query).fetchall(), key=repr) for query in queries]
 
 
-@pytest.mark.slow(keep=len(POLICIES | OTHER_POLICIES))
+@pytest.mark.slow(keep=5)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("name", POLICIES | OTHER_POLICIES)
 def test_reports_have_the_rows_of_the_policies(bare, kind, name):
@@ -79,7 +79,7 @@ def test_reports_have_the_rows_of_the_policies(bare, kind, name):
             assert [engine_rows(db, report) < 200 for report in REPORTS[:3]] == [True] * 3
 
 
-@pytest.mark.slow(keep=["setting-by_partitions", "list-iceberg", "array-by_rows"])
+@pytest.mark.slow(keep=["setting-by_partitions"])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("name", ["setting", "list", "array", "cached_role"])
 def test_the_expressions_of_a_query_never_see_a_hidden_row(bare, kind, name):

@@ -54,6 +54,7 @@ def refusal_after(site: Site, user: str, change: str, statement: str, path: str 
         return running.fails(DENIED).diag.message_primary
 
 
+@pytest.mark.slow
 def test_stored_rows_stay_hidden_when_another_session_renames_them(hidden: Site) -> None:
     for statement in LEAKS:
         assert "which stores rollup" in refusal_after(hidden, "other", SWAP, statement), statement
@@ -122,6 +123,7 @@ def test_a_parent_does_not_show_stored_rows(hidden: Site, link: str) -> None:
     assert hidden.run(statistics, user="other") == 0 < hidden.run(statistics, user=None)
 
 
+@pytest.mark.slow
 def test_only_a_maintenance_role_works_on_hidden_rows(hidden: Site) -> None:
     stored = f"{hidden.schema}._r_stored"
     hidden.run("ALTER TABLE source OWNER TO other; GRANT other TO keeper", user=None)

@@ -66,6 +66,7 @@ def test_the_stored_table_of_a_rollup_is_not_mistaken(site: Site, statement: str
     site.fails("TABLE t", DENIED, user="other")
 
 
+@pytest.mark.slow
 def test_untiering_leaves_another_role_s_lifecycle(site: Site) -> None:
     site.run(TABLE.format("t"), EXPIRE.format("t", ""), "CREATE VIEW pin AS SELECT FROM t", user="other")
     with stalled(site, f"SELECT coldfront._untier_at_once({site.run('''SELECT 't'::regclass::oid''')})"):

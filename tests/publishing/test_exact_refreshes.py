@@ -59,6 +59,7 @@ def test_a_seeded_run_with_upkeep_kills_and_a_failover(where, request):
     assert (counts["kills"], counts["failovers"]) == (3, 1) and counts["transactions"] > 20
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("ending", ["COMMIT", "PREPARE TRANSACTION 'p'"])
 def test_a_subtransaction_that_reuses_a_tid_and_ends_after_a_refresh(site, db, place, ending):
     """It has overflowed, its page does not change again, and its row is frozen before the next refresh."""
@@ -83,6 +84,7 @@ def test_a_subtransaction_that_reuses_a_tid_and_ends_after_a_refresh(site, db, p
     refresh_and_compare(db, place, "reused")
 
 
+@pytest.mark.slow
 def test_a_reload_of_old_rows_arrives_whole(db, place):
     """dbt's strategy delete+insert. The deletion is drained, while the new rows wait in the heap for a pass."""
     create_events(db, "model", rows=2000)
@@ -106,6 +108,7 @@ def test_the_deleted_cold_rows_of_an_untiered_table_go(db, place):
     refresh_and_compare(db, place, "untiered")
 
 
+@pytest.mark.slow
 def test_transfers_balance_for_a_reader_that_names_one_refresh(site, db, place):
     db.execute("CREATE TABLE giver AS SELECT i AS id, 0 AS n FROM generate_series(0, 99) AS i")
     db.execute("CREATE TABLE taker USING iceberg AS TABLE giver")

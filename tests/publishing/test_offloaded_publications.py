@@ -53,6 +53,7 @@ def await_rows(store, db, name):
     wait_until(f"the rows of {name}", lambda: name in (found := locations(db)) and read_with_duckdb(store, found[name]) == twin_rows(db, name), 120)
 
 
+@pytest.mark.slow
 def test_whole_tables_outlive_their_cluster(keyed_site, bucket_store):
     bucket = bucket_store.new_bucket()
     with keyed_site.connect() as db:
@@ -70,6 +71,7 @@ def test_whole_tables_outlive_their_cluster(keyed_site, bucket_store):
         assert read_with_duckdb(bucket_store, location) == read_with_pyiceberg(bucket_store, location) == expected[name]
 
 
+@pytest.mark.slow
 def test_no_publication_ends_without_a_word(db, bucket_store):
     bucket, other = bucket_store.new_bucket(), bucket_store.new_bucket()
     bucket_store.give_key(db, [*WRITE, "s3:DeleteObject"])
@@ -195,6 +197,7 @@ def columns(db, store, table):
     return load(store, location_of(db, table)).schema().column_names
 
 
+@pytest.mark.slow
 def test_a_renamed_table_of_the_default_policy_keeps_its_omissions(db, bucket_store):
     _, location = publish_without_v(db, bucket_store)
     db.execute("ALTER TABLE facts RENAME TO renamed")
@@ -202,6 +205,7 @@ def test_a_renamed_table_of_the_default_policy_keeps_its_omissions(db, bucket_st
     assert columns(db, bucket_store, "renamed") == ["id", "n"]
 
 
+@pytest.mark.slow
 def test_tables_that_swap_their_names_keep_their_omissions(db, bucket_store):
     _, location = publish_without_v(db, bucket_store)
     create_files(db, "other", files=1, rows=7)
@@ -211,6 +215,7 @@ def test_tables_that_swap_their_names_keep_their_omissions(db, bucket_store):
     assert columns(db, bucket_store, "other") == ["id", "n"]
 
 
+@pytest.mark.slow
 def test_an_omission_outlasts_a_drop_until_it_is_undone(db, bucket_store):
     _, location = publish_without_v(db, bucket_store)
     db.execute("DROP TABLE facts")
@@ -223,7 +228,7 @@ def test_an_omission_outlasts_a_drop_until_it_is_undone(db, bucket_store):
     assert columns(db, bucket_store, "facts") == ["id", "n", "v"]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("table", [None, "facts"])
 @pytest.mark.parametrize("has_pause", [False, True])
 def test_an_omission_follows_its_table_to_another_bucket(db, bucket_store, table, has_pause):
@@ -238,7 +243,7 @@ def test_an_omission_follows_its_table_to_another_bucket(db, bucket_store, table
     assert columns(db, bucket_store, "facts") == ["id", "n"]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("name", ["facts", "restored"])
 @pytest.mark.parametrize("is_refreshed", [False, True])
 def test_a_restored_table_keeps_its_omissions(db, bucket_store, name, is_refreshed):
@@ -252,6 +257,7 @@ def test_a_restored_table_keeps_its_omissions(db, bucket_store, name, is_refresh
     assert columns(db, bucket_store, name) == ["id", "n"]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_a_dump_keeps_the_omissions_of_a_table_whose_publication_it_lacks(site, db, bucket_store, has_ended):
     publish_without_v(db, bucket_store)
@@ -268,6 +274,7 @@ def test_a_dump_keeps_the_omissions_of_a_table_whose_publication_it_lacks(site, 
     db.execute(f"DROP DATABASE {name} (FORCE)")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("table", [None, "facts"])
 def test_an_omission_follows_a_renamed_column_of_a_replaced_table(db, bucket_store, table):
     """The default policy publishes the replaced table at once. Otherwise the publication has passed to the new table before the rename."""
@@ -283,6 +290,7 @@ def test_an_omission_follows_a_renamed_column_of_a_replaced_table(db, bucket_sto
     assert columns(db, bucket_store, "facts") == ["id"]
 
 
+@pytest.mark.slow
 def test_a_restored_table_with_its_own_policy_is_published_only_if_it_was(db, bucket_store):
     offload(db, bucket := bucket_store.new_bucket(), more=HOURLY)
     location = f"{bucket}/tables/{db.info.dbname}"
@@ -297,6 +305,7 @@ def test_a_restored_table_with_its_own_policy_is_published_only_if_it_was(db, bu
     assert db.execute("SELECT relation, state FROM coldfront.published_tables").fetchall() == [("public.shown", "ok")]
 
 
+@pytest.mark.slow
 def test_a_restore_adds_no_table_before_its_row_security(site, db, bucket_store):
     db.execute("CREATE TABLE secret USING iceberg AS SELECT 1 AS id; ALTER TABLE secret ENABLE ROW LEVEL SECURITY")
     offload(db, bucket := bucket_store.new_bucket(), more=HOURLY)
@@ -307,16 +316,18 @@ def test_a_restore_adds_no_table_before_its_row_security(site, db, bucket_store)
     assert "published|0" in site.pg.tool("psql", "-At", "-d", db.info.dsn, "-v", "ON_ERROR_STOP=1", input=paused).stdout
 
 
+@pytest.mark.slow
 def test_a_table_that_has_had_row_security_must_be_named_again(db, bucket_store):
     _, location = publish_without_v(db, bucket_store)
-    for change in "ENABLE", "DISABLE":
-        db.execute(f"ALTER TABLE facts {change} ROW LEVEL SECURITY")
+    for action in "ENABLE", "DISABLE":
+        db.execute(f"ALTER TABLE facts {action} ROW LEVEL SECURITY")
         publish(db, location)
         assert db.execute("SELECT state, snapshot FROM coldfront.published_tables").fetchall() == [("withdrawn", None)]
     publish(db, location, "facts")
     assert columns(db, bucket_store, "facts") == ["id", "n"]
 
 
+@pytest.mark.slow
 def test_a_canceled_call_publishes_all_the_same(site, db, bucket_store):
     create_files(db, "facts", files=1)
     with site.connect(dbname=db.info.dbname) as older, site.connect(dbname=db.info.dbname) as caller, older.transaction():

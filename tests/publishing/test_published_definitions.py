@@ -71,7 +71,7 @@ def objects_with(lake, text):
     return found
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_renames_and_columns_of_nulls_change_only_the_schema(place, kind):
     db, lake = place
@@ -84,7 +84,7 @@ def test_renames_and_columns_of_nulls_change_only_the_schema(place, kind):
     after(db, lake, "UPDATE t SET c = 'new', d = '{1}' WHERE id IN (1, 40)")
 
 
-@pytest.mark.slow(keep=["tiered"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_new_values_without_new_rows_arrive(place, kind):
     db, lake = place
@@ -101,7 +101,7 @@ def test_new_values_without_new_rows_arrive(place, kind):
         after(db, lake, f"ALTER TABLE t {change}")
 
 
-@pytest.mark.slow(keep=["heap"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_changes_of_a_type_arrive(place, kind):
     db, lake = place
@@ -117,7 +117,7 @@ def test_changes_of_a_type_arrive(place, kind):
         after(db, lake, f"ALTER TYPE {change}", query)
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("kind", "way"), [*itertools.product(KINDS, ["dropped", "omitted"]), ("heap", "attribute")])
 def test_no_object_keeps_what_is_no_longer_published(place, kind, way):
     db, lake = place
@@ -137,7 +137,7 @@ def test_no_object_keeps_what_is_no_longer_published(place, kind, way):
     assert objects_with(lake, SECRET) == objects_with(lake, "secret") == []
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "migration",
     [
@@ -158,6 +158,7 @@ def test_no_migration_publishes_an_omitted_column(place, migration):
         assert objects_with(lake, SECRET) == []
 
 
+@pytest.mark.slow
 def test_a_column_is_omitted_before_it_is_added(place):
     db, lake = place
     db.execute("CREATE TABLE t AS SELECT 1 AS id")
@@ -168,6 +169,7 @@ def test_a_column_is_omitted_before_it_is_added(place):
     assert objects_with(lake, SECRET) == []
 
 
+@pytest.mark.slow
 def test_an_omission_follows_a_rename_before_the_first_export(place):
     db, lake = place
     db.execute(f"CREATE TABLE t AS SELECT 1 AS id, 'NaN'::numeric AS n, '{SECRET}' AS secret")
@@ -175,6 +177,7 @@ def test_an_omission_follows_a_rename_before_the_first_export(place):
     after(db, lake, "ALTER TABLE t RENAME secret TO other; UPDATE t SET n = 1", "SELECT id, n FROM t")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_rebuilt", [False, True])
 def test_an_omission_between_two_renames_needs_no_export(place, is_rebuilt):
     db, lake = place
@@ -187,6 +190,7 @@ def test_an_omission_between_two_renames_needs_no_export(place, is_rebuilt):
     after(db, lake, "ALTER TABLE t RENAME secret TO other; UPDATE t SET n = 1", "SELECT id, n FROM t")
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "virtual columns")
 def test_virtual_columns_are_computed(place):
     db, lake = place
@@ -206,6 +210,7 @@ def test_a_rebuilt_table_keeps_its_place(place):
     after(db, lake, rebuild, "SELECT id, b::text, a FROM t")
 
 
+@pytest.mark.slow
 def test_a_partitioned_table_is_one_table(place):
     db, lake = place
     db.execute("""CREATE TABLE t (id int, v text) PARTITION BY RANGE (id);
@@ -231,6 +236,7 @@ def test_a_materialized_view_is_published_after_each_kind_of_refresh(place):
     assert_rows(db, "t", "SELECT id, id / 4.0 AS part FROM base")
 
 
+@pytest.mark.slow
 def test_odd_names_of_columns(place):
     db, lake = place
     names = ["a", "A", "é", "É", "x.y", "with space", '"', "1st", "_file", "_pos", "file_path", "pos", "list.element", "filename", "file_row_number"]
@@ -264,6 +270,7 @@ def test_odd_names_of_tables(keyed_site, bucket_store):
                     assert load(store, location).scan().to_arrow().to_pylist() == [{"id": at}]
 
 
+@pytest.mark.slow
 def test_one_time_names_one_refresh_of_all_tables(place):
     db, lake = place
     db.execute("CREATE TABLE t AS SELECT 0 AS id; CREATE TABLE other AS SELECT 0 AS id")
@@ -283,6 +290,7 @@ def test_one_time_names_one_refresh_of_all_tables(place):
                 assert [tuple(row.values()) for row in found] == rows
 
 
+@pytest.mark.slow
 def test_the_metadata_follows_the_specification(place):
     db, lake = place
     db.execute("CREATE TABLE t AS SELECT generate_series(1, 99) AS id")
@@ -323,6 +331,7 @@ def test_the_deletion_vectors_of_format_version_3_are_applied(place):
     assert list(original.parent.parent.rglob("*.puffin"))
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "virtual columns")
 def test_a_virtual_column_has_the_expression_of_the_published_table(place):
     db, lake = place
@@ -355,6 +364,7 @@ def test_an_omission_follows_a_renamed_table(place):
     assert objects_with(lake, SECRET) == []
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("choice", ["omit", "default"])
 def test_a_rebuilt_table_does_not_publish_what_may_be_its_omitted_column(place, choice):
     db, lake = place

@@ -93,7 +93,7 @@ def cancel(db, call):
     assert call.error.sqlstate == "57014"
 
 
-@pytest.mark.slow(keep=["overwritten"])
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", ["deleted", "overwritten"])
 def test_the_next_refresh_rebuilds_whatever_is_lost(db, bucket_store, harm):
     location, names = bucket_store.new_bucket(), ("t", "facts")
@@ -127,6 +127,7 @@ def test_a_directory_is_rebuilt(site, db):
             assert_whole(db, None, name)
 
 
+@pytest.mark.slow
 def test_superseded_objects_stay_for_an_hour_and_foreign_ones_for_good(db, bucket_store):
     location = bucket_store.new_bucket()
     publish(db, location, "t", HOURLY)
@@ -177,6 +178,7 @@ def test_a_refresh_that_keeps_failing_leaves_no_files(db, bucket_store):
     assert_whole(db, bucket_store, "t")
 
 
+@pytest.mark.slow
 def test_expire_bucket_removes_what_the_key_of_the_server_cannot(site, db, bucket_store, monkeypatch):
     bucket = bucket_store.new_bucket()
     location = f"{bucket}/tables/{db.info.dbname}"

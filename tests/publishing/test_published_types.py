@@ -64,6 +64,7 @@ def type_of(db, column):
     return str(load(None, location_of(db, "t")).schema().find_type(column))
 
 
+@pytest.mark.slow
 def test_a_heap_table_arrives_with_every_type(matrix):
     db, _ = matrix
     assert_same(db, "plain", KINDS)
@@ -96,7 +97,7 @@ def test_duckdb_sums_the_numbers(matrix):
         assert reader.execute(f"SELECT {', '.join(f'sum({name})' for name in names)} FROM iceberg_scan('{location_of(db, 'plain')}')").fetchall() == sums
 
 
-@pytest.mark.slow(keep=["n38", "txt", "f8"])
+@pytest.mark.slow(keep=["n38"])
 @pytest.mark.parametrize("kind", ORDERED, ids=lambda kind: kind.name)
 def test_conditions_skip_only_files_without_matching_rows(matrix, kind):
     db, _ = matrix
@@ -136,6 +137,7 @@ def test_times_outside_the_common_years_keep_their_values(place):
     assert status(db, "adjusted_rows") == 0
 
 
+@pytest.mark.slow
 def test_adjusted_rows_are_counted_while_they_exist(place):
     db, lake = place
     db.execute("CREATE TABLE t (id int, day date, list int[], days date[])")
@@ -147,6 +149,7 @@ def test_adjusted_rows_are_counted_while_they_exist(place):
         assert status(db, "adjusted_rows") == count
 
 
+@pytest.mark.slow
 def test_a_numeric_gets_the_scale_that_its_values_need(place):
     db, lake = place
     db.execute("CREATE TABLE t (id serial, n numeric)")
@@ -169,7 +172,7 @@ def test_a_scale_can_be_chosen_again(place):
     assert_rows(db, "t")
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     ("column", "value", "state"),
     [
@@ -202,6 +205,7 @@ def test_an_unfit_value_fails_the_refresh_and_readers_keep_the_last_one(place, c
     assert_rows(db, "other")
 
 
+@pytest.mark.slow
 def test_a_type_whose_text_changes_by_itself_must_be_omitted(place):
     db, lake = place
     db.execute("CREATE TYPE holder AS (r regproc); CREATE DOMAIN role_name AS regrole; CREATE TABLE other (id int)")

@@ -36,6 +36,7 @@ def assert_nothing_is_published(db, lake):
     assert [path for path in Path(lake).rglob("*") if path.is_file()] == []
 
 
+@pytest.mark.slow
 def test_choices_stay_until_they_are_changed(place):
     db, lake = place
     db.execute("""CREATE TABLE t (id int, n numeric, "A.b" text, list int[], r float8); INSERT INTO t VALUES (1, 2.345, '12', '{1}', 1.5)""")
@@ -89,6 +90,7 @@ def test_bad_choices_change_nothing(place):
     assert_nothing_is_published(db, lake)
 
 
+@pytest.mark.slow
 def test_a_dry_run_names_the_size_and_each_column_that_needs_a_decision(place):
     db, lake = place
     create_events(db, "events", rows=2000)

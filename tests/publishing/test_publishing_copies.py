@@ -97,7 +97,7 @@ def rehearsed(site, copy):
         yield db
 
 
-@pytest.mark.slow(keep=["private-heap-clone"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["backup", "clone"])
 @pytest.mark.parametrize("site", SETUPS, indirect=True)
 def test_a_copy_publishes_only_at_a_location_of_its_own(site, kind):
@@ -151,6 +151,7 @@ def test_a_copy_from_before_the_publication_does_not_take_its_location(site, kin
     assert site.shown() == before
 
 
+@pytest.mark.slow
 def test_a_rehearsal_of_a_failover_neither_refreshes_nor_removes_the_tables(site):
     site.publish_table()
     other = new_directory(site, "other")
@@ -169,7 +170,7 @@ def test_a_rehearsal_of_a_failover_neither_refreshes_nor_removes_the_tables(site
     assert (site.shown(), site.shown(other)) == before
 
 
-@pytest.mark.slow(keep=["private-heap"])
+@pytest.mark.slow
 @pytest.mark.parametrize("site", SETUPS, indirect=True)
 def test_a_standby_that_lacks_the_last_refresh_succeeds_its_primary(site):
     site.publish_table()
@@ -328,6 +329,7 @@ def test_an_earlier_index_of_its_own_does_not_stop_the_publisher(site):
         assert index_of(None, site.location)["refresh"] == 91
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("options", [[], ["--inserts"]], ids=["copy", "inserts"])
 def test_a_move_by_dump_keeps_the_choices_and_drop_database_warns(site, options):
     with site.connect(dbname="postgres") as admin:
@@ -402,6 +404,7 @@ def test_a_rehearsal_that_has_seen_its_original_run_does_not_succeed_it(site):
         assert_whole(staging, None, "t")
 
 
+@pytest.mark.slow
 def test_a_delayed_standby_does_not_revive_an_ended_location(site):
     site.publish_table()
     standby = site.copy("standby")
@@ -415,6 +418,7 @@ def test_a_delayed_standby_does_not_revive_an_ended_location(site):
     assert site.shown() == {}
 
 
+@pytest.mark.slow
 def test_a_location_from_a_dump_is_taken_over_only_by_name(site):
     site.publish_table()
     with site.connect() as db, Bare(site.dir / "staging") as other, other.connect() as staging:

@@ -70,6 +70,7 @@ def assert_whole(endpoint: Endpoint, db, schema: str, table: str = "t") -> None:
     assert sorted((row["id"], row["n"], row["v"]) for row in rows) == expected
 
 
+@pytest.mark.slow
 def test_a_tiered_table_has_its_name_only_while_it_is_published(endpoint, db, schema, location):
     create_events(db, "t", rows=600)
     assert served(endpoint, schema) == {"t_cold"}
@@ -111,6 +112,7 @@ def test_a_published_iceberg_table_and_a_materialized_view_are_served(endpoint, 
         assert_whole(endpoint, db, schema, table)
 
 
+@pytest.mark.slow
 def test_privileges_and_withdrawals_apply_before_the_next_refresh(endpoint, db, schema, location):
     db.execute(TABLE)
     publish(db, location, "t", "every => '1 hour'")

@@ -70,7 +70,7 @@ def state_of(db, table: str = "t") -> str:
     return db.execute("SELECT state FROM coldfront.published_tables WHERE relation = %s", [f"public.{table}"]).fetchone()[0]
 
 
-@pytest.mark.slow(keep=["tiered"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_object_has_an_erased_value(site, db, location, kind):
     KINDS[kind](db)
@@ -181,6 +181,7 @@ def test_a_purged_table_is_withdrawn_by_the_next_refresh(db, location):
     assert (marked(location), state_of(db)) == (set(), "withdrawn")
 
 
+@pytest.mark.slow
 def test_an_erasure_fails_while_objects_cannot_be_removed(db, location):
     KINDS["heap"](db)
     publish_marker(db, location)

@@ -63,6 +63,7 @@ def await_sale(db, store):
     wait_until("the new row", lambda: len(read_with_duckdb(store, location_of(db, "sales"))) == 2, 90)
 
 
+@pytest.mark.slow
 def test_a_failed_table_of_the_default_policy_stays_behind(db, other, location, bucket_store):
     other.execute("INSERT INTO theirs VALUES (2, '{{1}, {2}}')")
     await_sale(db, bucket_store)
@@ -73,6 +74,7 @@ def test_a_failed_table_of_the_default_policy_stays_behind(db, other, location, 
     assert_whole(db, bucket_store, "theirs", "id, a")
 
 
+@pytest.mark.slow
 def test_a_locked_table_of_the_default_policy_is_awaited_for_a_minute(db, other, location, bucket_store):
     with other.transaction():
         other.execute("LOCK theirs")
@@ -94,6 +96,7 @@ def test_a_slow_expression_fails_only_its_table(db, other, location, bucket_stor
     assert states(db) == {"sales": "ok", "theirs": "ok", "slow": "failed"}
 
 
+@pytest.mark.slow
 def test_a_call_that_waits_for_a_table_holds_up_no_other_location(site, db, other):
     here, there = (new_directory(site, f"{db.info.dbname}-{name}") for name in ("here", "there"))
     other.execute(TABLE.format("locked"))

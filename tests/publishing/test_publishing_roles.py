@@ -79,6 +79,7 @@ def case(site):
         session.close()
 
 
+@pytest.mark.slow
 def test_an_owner_manages_only_its_own_tables(case):
     assert_whole(case["app"], None, "t")
     case["other"].execute(TABLE.format("theirs") + "; GRANT ALL ON theirs TO app")
@@ -128,7 +129,7 @@ def test_an_administrator_publishes_only_what_it_may_read(case):
         fails(case.root, f"CALL coldfront.publish('{place}')", "22023")
 
 
-@pytest.mark.slow(keep=["policies", "name"])
+@pytest.mark.slow(keep=["policies"])
 @pytest.mark.parametrize(
     "change",
     [
@@ -190,6 +191,7 @@ def test_the_stored_rows_of_a_rollup_need_access_to_its_source(case, disguise):
     case.refused("app", f"'{{{stored}}}', ignore_row_security => true")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("language", ["plpgsql", "sql"])
 def test_the_cast_of_a_type_s_owner_does_not_run_for_a_superuser_s_partition(case, language):
     body = {"plpgsql": "BEGIN RETURN current_user; END", "sql": "SELECT current_user::text"}[language]
@@ -219,6 +221,7 @@ def test_a_refresh_runs_no_code_of_an_owner(case):
         case.refused("app", f"""types => '{{"coded.id": "{choice}"}}'""", "0A000")
 
 
+@pytest.mark.slow
 def test_an_error_that_quotes_a_row_reaches_only_owners_and_administrators(case):
     case["other"].execute(TABLE.format("theirs") + f"; {TABLE.format('elsewhere')}")
     case["app"].execute(UNFIT)

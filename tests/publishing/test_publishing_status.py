@@ -57,6 +57,7 @@ def report(db, table: str = "t") -> tuple[str, str, str]:
     return found
 
 
+@pytest.mark.slow
 def test_the_gauges_follow_the_view(db, location):
     assert db.execute("SELECT * FROM coldfront.check()").fetchall() == []
     wait_until("the size", lambda: (gauge("bytes"),) == shown(db, "bytes"))

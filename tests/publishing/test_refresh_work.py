@@ -102,6 +102,7 @@ def is_data_upload(request, table: str = "t") -> bool:
     return request.method == "PUT" and f"/public/{table}/" in request.path and request.path.endswith(".parquet")
 
 
+@pytest.mark.slow
 def test_a_refresh_reads_only_the_pages_that_the_wal_names(db, place):
     create(db)
     publish(db, place, "t", RARELY)
@@ -115,6 +116,7 @@ def test_a_refresh_reads_only_the_pages_that_the_wal_names(db, place):
     assert_whole(db, None, "t")
 
 
+@pytest.mark.slow
 def test_without_the_wal_the_visibility_map_finds_the_changes(db, place):
     create(db)
     db.execute("VACUUM FREEZE t")
@@ -130,6 +132,7 @@ def test_without_the_wal_the_visibility_map_finds_the_changes(db, place):
     assert added_rows(db) == [20_000, 1, 0]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("change", ["never vacuumed", "unlogged", "rewritten"])
 def test_changes_that_neither_the_wal_nor_a_newer_map_page_shows(db, place, change):
     create(db)
@@ -144,6 +147,7 @@ def test_changes_that_neither_the_wal_nor_a_newer_map_page_shows(db, place, chan
     assert_whole(db, None, "t")
 
 
+@pytest.mark.slow
 def test_only_new_rows_are_written(site, db, place):
     """Even an older transaction that stays open must not make each refresh repeat the rows of the one before."""
     names = "plain", "events", "facts"
@@ -190,6 +194,7 @@ def test_merges_bound_the_files_and_the_rows_written_for_an_update(db, place):
     assert_whole(db, None, "t")
 
 
+@pytest.mark.slow
 def test_files_that_have_filled_their_steps_are_not_merged_for_ever(db, place):
     limit_steps(db, 1000)
     create(db, rows=11_000)
@@ -205,6 +210,7 @@ def test_files_that_have_filled_their_steps_are_not_merged_for_ever(db, place):
     assert_whole(db, None, "t")
 
 
+@pytest.mark.slow
 def test_a_refresh_gives_way_to_a_migration(site, db, bucket, bucket_store):
     create(db, rows=100)
     is_uploading, may_go_on = threading.Event(), threading.Event()
@@ -225,6 +231,7 @@ def test_a_refresh_gives_way_to_a_migration(site, db, bucket, bucket_store):
     assert_whole(db, bucket_store, "t")
 
 
+@pytest.mark.slow
 def test_a_refresh_waits_for_a_reindex_instead_of_failing(site, db, place):
     db.execute("CREATE TABLE t (id int, n int, v text STORAGE external); INSERT INTO t VALUES (1, 1, repeat('x', 9000))")
     with site.connect(dbname=db.info.dbname) as caller, site.connect(dbname=db.info.dbname) as indexer:

@@ -16,6 +16,7 @@ def create_all_kinds(db):
     create_files(db, "facts")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("place", ["bucket", "directory"])
 def test_each_kind_of_table_is_whole(keyed_site, bucket_store, place):
     store = bucket_store if place == "bucket" else None

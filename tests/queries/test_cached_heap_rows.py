@@ -87,6 +87,7 @@ def joined(db, outputs: str, condition: str = "true", table: str = "heap") -> in
     return cached_pages(db, f"SELECT {outputs} FROM {table} JOIN {{t}} USING (shop) WHERE {condition}", "shops", "heap_shops")
 
 
+@pytest.mark.slow
 def test_conditions_and_indexes(db):
     vacuum(db, "heap")
     for condition in CONDITIONS:
@@ -100,6 +101,7 @@ def test_conditions_and_indexes(db):
     assert joined(db, "count(*), sum(id)", "kind = 'kind 2' AND ts > '2090-01-23'") == 0
 
 
+@pytest.mark.slow
 def test_changes_vacuum_and_older_snapshots(site, db):
     chance, whole = random.Random(1), cached_pages(db)
     assert whole > 800
@@ -169,6 +171,7 @@ def test_partitions_and_parallel_plans(db):
     assert cached_pages(db) > 800
 
 
+@pytest.mark.slow
 def test_only_matching_rows_count_as_temporary_files(db):
     db.execute("UPDATE heap SET filler = repeat('x', 1500)")
     vacuum(db, "heap")
@@ -176,6 +179,7 @@ def test_only_matching_rows_count_as_temporary_files(db):
     assert joined(db, "max(filler)", "id BETWEEN 7 AND 3000") > 6000
 
 
+@pytest.mark.slow
 def test_a_transaction_does_not_keep_the_rows_of_its_earlier_reports(site, db):
     db.execute("UPDATE heap SET filler = repeat('x', 400)")
     engine = engine_of(site.pg.daemon.process())
@@ -188,6 +192,7 @@ def test_a_transaction_does_not_keep_the_rows_of_its_earlier_reports(site, db):
         assert engine.memory_info().rss - before < 200e6
 
 
+@pytest.mark.slow
 def test_a_standby_notices_changes(site, db):
     with recovery.standby_of(site) as standby, standby.connect(prepare_threshold=None, options="-c search_path=public") as reader:
         assert cached_pages(reader) > 800
@@ -199,6 +204,7 @@ def test_a_standby_notices_changes(site, db):
         assert cached_pages(reader) > 600
 
 
+@pytest.mark.slow
 def test_an_erasure_empties_the_cache(site, db):
     change(db, "DELETE FROM {t} WHERE id = 5")
     db.execute(f"CALL coldfront.publish('{new_directory(site, 'lake')}', tables => '{{heap}}')")

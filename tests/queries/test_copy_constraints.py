@@ -70,7 +70,7 @@ def twins(bare):
         made.agree("RESET ROLE", "SELECT * FROM t ORDER BY id, k")
 
 
-@pytest.mark.slow(keep=6)
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize(
     ("constraint", "verdict"),
     [
@@ -107,6 +107,7 @@ def test_what_indexes_reject(twins):
     assert twins.agree("CREATE INDEX ON t ((1 / (id - 500)))", twins.copy(301, 600)) == "22012"
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("path", ["wal", "lake"])
 def test_keys_before_and_after_a_load(twins, path):
     twins.agree(f"CREATE TABLE t ({COLUMNS}, PRIMARY KEY (id))")

@@ -117,6 +117,7 @@ def test_every_type_returns_unchanged(db, files, name):
         previous = method
 
 
+@pytest.mark.slow
 def test_other_programs_read_an_export(db, files):
     query = """SELECT g AS id, g / 4.0::float8 AS f, 1.5::numeric(5, 2) AS n, ARRAY[g, NULL] AS list, (g, 'é')::pair AS p,
         timestamptz '2024-01-01 00:00Z' AS at, E'{\\n}'::json AS j FROM generate_series(1, 70000) AS g"""

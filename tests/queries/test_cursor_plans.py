@@ -54,6 +54,7 @@ def test_a_sorted_cursor_does_not_sort_the_cold_rows_for_its_first_page(bare, ki
     assert_like_heap(bare, kind, declare, "FETCH 100 c", "FETCH BACKWARD 3 c", f"MOVE {ROWS - 5000} c", "FETCH ALL c")
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_row_of_such_a_cursor_can_be_changed(bare, kind):
     changes = ["FETCH c", "UPDATE orders SET amount = 0 WHERE CURRENT OF c", "FETCH c", "DELETE FROM orders WHERE CURRENT OF c"]
@@ -61,7 +62,7 @@ def test_the_row_of_such_a_cursor_can_be_changed(bare, kind):
         assert_like_heap(bare, kind, f"DECLARE c CURSOR FOR {query}", *changes, "FETCH 5 c", "SELECT count(*), sum(amount) FROM orders")
 
 
-@pytest.mark.slow(keep=["iceberg"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
 def test_a_cursor_between_two_large_writes_sees_only_the_first(bare, kind):
     # The first call leaves a cached plan from a time at which the transaction had not written to the lake.
@@ -81,7 +82,7 @@ MIGRATIONS = {
 }
 
 
-@pytest.mark.slow(keep=["column-by_rows", "rows-iceberg"])
+@pytest.mark.slow(keep=["column-by_rows"])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("migration", MIGRATIONS)
 def test_a_cursor_of_a_migration_uses_indexes_and_misses_later_writes(bare, kind, migration):
@@ -147,7 +148,7 @@ def test_a_column_cannot_be_renamed_under_an_open_cursor(bare, kind):
         db.execute(f"CLOSE c; {rename}")
 
 
-@pytest.mark.slow(keep=["column-by_rows", "nothing-iceberg"])
+@pytest.mark.slow(keep=["column-by_rows"])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("migration", ["nothing", "column"])
 def test_a_cursor_that_starts_within_a_savepoint_outlives_its_rollback(bare, kind, migration):

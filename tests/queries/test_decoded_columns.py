@@ -79,7 +79,7 @@ def cached_bytes(site) -> float:
     return metrics.total(metrics.scrape(site.pg), "engine_column_cache_bytes")
 
 
-@pytest.mark.slow(keep=["text", "numeric(4,1)", "timestamptz"])
+@pytest.mark.slow(keep=["text"])
 @pytest.mark.parametrize("kind", VALUES)
 def test_each_type(site, db, kind):
     value = f"(SELECT ({VALUES[kind]})::{kind} FROM (SELECT {{}}) AS s (i))"
@@ -100,6 +100,7 @@ def test_each_type(site, db, kind):
     compare(site, db, listed)
 
 
+@pytest.mark.slow
 def test_changes_and_older_snapshots(site, db):
     create(db, "i % 5 AS n, 'kind ' || i % 3 AS kind")
     report = "SELECT kind, count(*), sum(n) FROM {t} WHERE n > 0 AND id BETWEEN 100 AND 8000 GROUP BY kind"
@@ -120,6 +121,7 @@ def test_changes_and_older_snapshots(site, db):
     compare(site, db, report)
 
 
+@pytest.mark.slow
 def test_members_of_documents(site, db):
     create(db, f"{DOCUMENT} AS doc")
     for use in "doc ->> 'a'", "doc -> 'b' ->> 'a'", "doc #>> '{b,a}'", "doc ? 'a'", "doc ?| '{n,x}'", "doc ->> 'k\"'", "doc ->> 0", "doc #>> '{1}'":
@@ -146,6 +148,7 @@ def test_a_function_does_not_fail_on_the_values_of_other_rows(site, db):
         assert metrics.engine_counter(site.pg, "pushdown_fallbacks") == before, report
 
 
+@pytest.mark.slow
 def test_a_limit_that_ends_a_task_within_a_row_group(site, db):
     create(db, "i % 3 AS n, 'kind ' || i % 2 AS kind", 500_000)
     compare(site, db, "SELECT sum(id), sum(n), max(kind) FROM {t} WHERE n = 1")
@@ -156,6 +159,7 @@ def test_a_limit_that_ends_a_task_within_a_row_group(site, db):
     assert metrics.engine_counter(site.pg, "pushdown_fallbacks") == before
 
 
+@pytest.mark.slow
 def test_large_members_are_not_kept(site, db):
     create(db, "jsonb_build_object('body', repeat(md5(i::text), 20)) AS doc")
     for _ in range(4):
@@ -173,6 +177,7 @@ def test_chunks_with_one_time_bucket(site, db):
         compare(site, db, f"SELECT {key}, count(*), sum(id) FROM {{t}} GROUP BY 1")
 
 
+@pytest.mark.slow
 def test_an_erasure_empties_the_cache(site, db):
     create(db, "md5(i::text) AS secret")
     compare(site, db, "SELECT max(secret) FROM {t} WHERE id > 1")

@@ -100,7 +100,7 @@ def test_the_rows_of_an_offset_are_not_fetched_from_an_iceberg_table(db):
     assert blocks(db, query.replace("@", "decoupled.t")) <= blocks(db, "SELECT * FROM decoupled.t") / 2
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_columns_that_are_used_or_repeated_keep_their_values(db, layout):
     for query in OTHERS:
@@ -109,6 +109,7 @@ def test_columns_that_are_used_or_repeated_keep_their_values(db, layout):
     compare(db, f"{layout}.t", "SELECT * FROM @ WHERE id > %s ORDER BY spend LIMIT %s OFFSET %s", params=(9, 5, 2), prepare=True)
 
 
+@pytest.mark.slow
 def test_undrained_changes_and_old_snapshots(bare, db):
     db.execute("CREATE TABLE changed USING iceberg AS TABLE heap.t; CREATE TABLE twin AS TABLE heap.t")
     db.execute("SELECT coldfront.drain('changed')")
@@ -128,6 +129,7 @@ def test_undrained_changes_and_old_snapshots(bare, db):
     compare(db, "changed", queries[0], "twin")
 
 
+@pytest.mark.slow
 def test_small_values_of_every_type_are_fetched_for_the_top_rows(db):
     values = {
         "boolean": "i % 3 = 0", "smallint": "-i", "bigint": "hashint8extended(i, 0)", "real": "CASE i WHEN 9 THEN 'NaN' ELSE i / 7.0 END",
@@ -155,6 +157,7 @@ def test_a_column_that_can_be_fetched_in_only_one_of_its_two_forms(db):
         compare(db, "forms", query, "forms_heap")
 
 
+@pytest.mark.slow
 def test_neighbors_that_are_far_larger_than_the_average_are_fetched_in_parts(db):
     db.execute("""CREATE TABLE skewed_heap AS SELECT i, i % 2 AS odd, i || repeat('x', CASE WHEN i BETWEEN 100 AND 140 THEN 1000000 ELSE 9 END) AS doc
                     FROM generate_series(1, 5000) i;
@@ -180,6 +183,7 @@ def blocks_so_far(bare):
     return engine_counter(bare.pg, "cache_hits") + engine_counter(bare.pg, "cache_misses")
 
 
+@pytest.mark.slow
 def test_a_policy_does_not_make_a_few_rows_cost_more(bare, db):
     """EXPLAIN hides its counts from a role to which a policy applies, so the engine's metrics measure the work."""
     db.execute("""CREATE TABLE guarded USING iceberg AS TABLE heap.t; CREATE ROLE tenant; GRANT SELECT ON guarded TO tenant;

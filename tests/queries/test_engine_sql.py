@@ -61,6 +61,7 @@ def test_the_lake_of_a_transaction_with_one_snapshot(stack, db, schema):
     assert db.execute(scan).fetchone() == (1,)
 
 
+@pytest.mark.slow
 def test_beside_pg_duckdb(stack):
     """Which has a schema of this name, and such functions in it; they stay as they are."""
     with stack.connect(dbname="postgres") as admin:
@@ -94,6 +95,7 @@ def events(db, schema):
     return f"ice.{schema}.events"
 
 
+@pytest.mark.slow
 def test_typed_rows_are_those_of_the_table(db, events):
     for source in f"coldfront.typed_scan('{events}')", f"coldfront.typed_query('FROM {events} -- all')":
         for condition, is_pushed in CONDITIONS.items():

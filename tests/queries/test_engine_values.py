@@ -99,7 +99,7 @@ def assert_like_heap(db, source: str, condition: str) -> str:
     return query
 
 
-@pytest.mark.slow(keep=22)
+@pytest.mark.slow(keep=13)
 @pytest.mark.parametrize("condition", APPLIED + CHECKED)
 def test_a_column_compares_as_its_type(db, condition):
     query = assert_like_heap(db, SCAN, condition)
@@ -107,7 +107,7 @@ def test_a_column_compares_as_its_type(db, condition):
         assert "Rows Removed" not in str(db.execute(f"EXPLAIN (ANALYZE, VERBOSE) {query}").fetchall())
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("terms", [
     "month(ts), year(d), truncate(2, s), truncate(4, id), n", "bucket(3, n), bucket(3, ts), bucket(3, t), bucket(3, s), bucket(3, d), y",
 ])  # fmt: skip
@@ -129,6 +129,7 @@ def test_a_null_column_is_neither_counted_nor_joined(db, statement):
     assert result(db, "TABLE stored") == result(db, db.execute("SELECT pg_get_viewdef('stored')").fetchone()[0]) == expected
 
 
+@pytest.mark.slow(keep=11)
 @pytest.mark.parametrize("statement", AS_JSONB)
 def test_a_row_converts_to_jsonb(db, statement):
     assert result(db, statement.replace("$r", QUERY)) == result(db, statement.replace("$r", QUERY.replace("duckdb", "coldfront")))

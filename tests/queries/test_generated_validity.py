@@ -30,7 +30,7 @@ def db(bare):
         connection.execute("DELETE FROM coldfront.partition_config")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS[:4])
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_a_column_that_once_held_a_coerced_value(bare, db, form, moment):
@@ -56,6 +56,7 @@ def test_the_values_of_another_program_stay_distrusted(bare, db):
         assert db.execute(f"SELECT j ->> 'p' FROM {t} ORDER BY 1").fetchall() == [("a",), ("b",)], change
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["wal", "rows"])
 def test_padding_that_another_program_stores_does_not_count(bare, db, form):
     t = Pair(bare, db, form, "c char(4)", "INSERT INTO @ VALUES ('ab')")
@@ -67,6 +68,7 @@ def test_padding_that_another_program_stores_does_not_count(bare, db, form):
     assert [db.execute(query, prepare=True).fetchone() for query in queries] == [(2,), (2,)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form, writer", [("wal", "raw"), ("rows", "pyiceberg"), ("partitions-wal", "pyiceberg")])
 def test_all_statements_find_a_row_that_violates_constraints(bare, db, form, writer):
     t = Pair(bare, db, form, "a int NOT NULL, b int CHECK (b > 0)", "INSERT INTO @ VALUES (1, 1)")

@@ -74,6 +74,7 @@ def same(db: psycopg.Connection, query: str) -> None:
     assert found == expected, query
 
 
+@pytest.mark.slow(keep=24)
 @pytest.mark.parametrize("condition", KEYS)
 def test_key_conditions_return_the_rows_of_a_heap(db, condition):
     same(db, f"SELECT * FROM k.cold WHERE {condition}")
@@ -126,6 +127,7 @@ def test_every_statement_sees_the_newest_state(pg, db):
     assert db.execute("SELECT v FROM k.moving WHERE id = 2").fetchall() == [("second",)]
 
 
+@pytest.mark.slow
 def test_rows_that_the_write_path_wal_has_changed(db):
     """What is in the delta, and what it says of the files, goes for chosen files too."""
     create(db, "k", "small", "id bigint, v text")

@@ -257,7 +257,7 @@ ENLARGING = {
 }
 
 
-@pytest.mark.slow(keep=["repeat", "hash_join"])
+@pytest.mark.slow(keep=["repeat"])
 @pytest.mark.parametrize("name", ENLARGING)
 def test_queries_that_enlarge_values(t, name):
     t.create("text", "CASE id WHEN 1 THEN repeat('terms ', 35000) ELSE rpad(id::text, 200, 'ab') END", 2100)
@@ -318,6 +318,7 @@ def test_an_excess_fails_only_its_statement(t):
     t.compare(DIGEST)
 
 
+@pytest.mark.slow
 def test_a_fetched_value_that_a_join_repeats(t):
     t.create("text", "CASE id WHEN 1 THEN repeat('terms ', 70000) ELSE rpad(id::text, 300, 'ab') END", 5000)
     t.compare("SELECT sum(hash_record_extended(q, 0)) FROM (SELECT a.n, b.d FROM @ a JOIN @ b ON a.n = b.n WHERE b.id = 1 LIMIT 2000) q")

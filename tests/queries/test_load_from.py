@@ -79,6 +79,7 @@ PARTS = [("1", '12" pipe', "3.50"), ("2", "clamp", "1.00"), ("3", '6" nail', "0.
 PARTS_HEADER = ("id", "name", "price")
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize("delimiter", ",;\t|")
 @pytest.mark.parametrize("depth", [0, 300])
 def test_a_quote_inside_a_field_is_data(load, delimiter, depth):

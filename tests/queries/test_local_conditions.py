@@ -34,6 +34,7 @@ def assert_like_heap(bare, kind, *statements):
     assert outcomes(bare, kind, *statements) == outcomes(bare, "heap", *statements)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["iceberg", "by_rows"])
 def test_a_sorted_cursor_that_is_read_to_its_end_gets_few_rows_twice(bare, kind):
     with trial(bare, kind) as db:
@@ -44,6 +45,7 @@ def test_a_sorted_cursor_that_is_read_to_its_end_gets_few_rows_twice(bare, kind)
     assert sorted(found) == sorted(expected) and [shop for shop, _ in found] == [shop for shop, _ in expected]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_top_rows_stop_early_below_a_condition_that_stays_in_postgres(bare, kind):
     pages = [f"SELECT * FROM orders WHERE {condition} ORDER BY amount DESC, id LIMIT 20" for condition in LOCAL_CONDITIONS]

@@ -164,7 +164,7 @@ def test_a_chain_of_nullif_in_a_condition(db):
         compare(db, table, f"SELECT id FROM t WHERE {nested('nullif(@, 0)', 'id', depth)} > 3", f"{depth} levels")
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("table", TABLES)
 def test_each_form(db, table, place):
@@ -212,7 +212,7 @@ def test_no_entry_calls_a_macro():
     assert not calls & macros
 
 
-@pytest.mark.slow(keep=["iceberg"])
+@pytest.mark.slow
 @pytest.mark.parametrize("table", TABLES)
 def test_each_query(db, table):
     for form in QUERIES:
@@ -251,6 +251,7 @@ def test_other_statements(db, table):
             compare(db, table, statement, statement[:80], 3)
 
 
+@pytest.mark.slow
 def test_large_flat_statements_are_pushed_down(db):
     numbers = [str(number) for number in range(50_000)]
     conditions = [
@@ -270,6 +271,7 @@ def test_large_flat_statements_are_pushed_down(db):
         assert any("Engine Work: query" in line for line in plan), condition[:100]
 
 
+@pytest.mark.slow
 def test_wide_forms_do_not_multiply_large_values(db):
     large = "v || repeat('x', 3000000)"
     branches = " ".join(f"WHEN 'v{number}' THEN 1" for number in range(500))
@@ -283,7 +285,7 @@ def test_wide_forms_do_not_multiply_large_values(db):
         compare(db, "iceberg", f"SELECT count(*) FROM t WHERE id < 5 AND {condition}", condition[:60], 5)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["force_generic_plan", "force_custom_plan"])
 def test_a_large_parameter_is_not_repeated(db, mode):
     db.execute(f"SET plan_cache_mode = {mode}; SET search_path = heap")

@@ -110,7 +110,7 @@ def how_it_runs(db, script):
     return "pushed" if is_one_engine_query(plan) else plan
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", cases())
 def test_result_is_that_of_the_heap(app, case):
     differences = []
@@ -193,6 +193,7 @@ def test_other_scans_of_a_statement_survive_a_fallback(stack, db, schema):
         assert db.execute("FETCH ALL FROM c").fetchall() == [(1000000000,), (40,)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_cursor", [False, True])
 def test_an_overflow_at_the_end_of_a_large_result_causes_a_fallback(db, is_cursor):
     rows = 20000
@@ -215,6 +216,7 @@ def test_an_overflow_at_the_end_of_a_large_result_causes_a_fallback(db, is_curso
             assert db.execute("MOVE ALL IN c" if is_cursor else query).rowcount == rows, query
 
 
+@pytest.mark.slow
 def test_a_result_without_room_for_its_spool_causes_a_fallback():
     query = "SELECT lpad(t.s, 1000), t.id * u.id FROM t JOIN t AS u USING (id) WHERE t.id + u.id > 0"
 
@@ -243,6 +245,7 @@ def test_a_cursor_leaves_only_what_may_fail_to_postgresql(app):
     assert "Join" in how_it_runs(app, f"{join} t.a * r.a > 1").replace("Nested Loop", "Join")
 
 
+@pytest.mark.slow
 def test_a_top_n_sort_does_not_filter_below_an_outer_join(db):
     db.execute("CREATE TABLE t (id int) USING iceberg; CREATE TABLE h AS SELECT generate_series(0, 31999, 4) AS id")
     db.execute("SELECT coldfront.set_write_path(current_schema(), 't', 'lake')")

@@ -93,6 +93,7 @@ def each(pattern, expressions):
     return ", ".join(pattern.replace("@", f"({expression})") for expression in expressions)
 
 
+@pytest.mark.slow
 def test_each_quotient_has_the_digits_and_the_scale_of_postgresql(db):
     """The sum of one row keeps its scale, and keeps the division from being left to PostgreSQL."""
     check_in_engine(db, f"SELECT id, {each('sum(@)', QUOTIENTS + MODEST)} FROM {{t}} GROUP BY id ORDER BY id")

@@ -93,6 +93,7 @@ def assert_reduced(db, query, layouts=LAYOUTS):
     return plans
 
 
+@pytest.mark.slow(keep=8)
 @pytest.mark.parametrize(
     "query",
     [
@@ -116,6 +117,7 @@ def test_unnest_is_aggregated_in_the_engine(db, query):
     assert all("LATERAL" not in plan for plan in assert_reduced(db, query))
 
 
+@pytest.mark.slow(keep=8)
 @pytest.mark.parametrize(
     "query",
     [
@@ -221,6 +223,7 @@ def assert_sent_in_parallel(db, query, layouts=TIERED):
     return plans
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("setting", ["parallel_leader_participation = on", "parallel_leader_participation = off", "max_parallel_workers = 0"])
 def test_workers_send_the_rows(db, setting):
     db.execute(f"{PARALLEL}; SET {setting}")

@@ -106,6 +106,7 @@ def test_strings_are_compared_in_the_engine(db):
             assert_reduced(db, query.replace("$", f"COLLATE {collation}"), ROWS // 2 if collation == "libc" and "LIMIT" in query else 600)
 
 
+@pytest.mark.slow
 def test_only_the_rows_of_the_result_count_toward_a_limit(db):
     for collation in ["numbers", "libc"]:
         for query in [
@@ -143,6 +144,7 @@ def test_the_engine_refuses_another_version_of_a_collation(db):
                 db.execute("SELECT coldfront.raw_query(%s)", ["SELECT " + call.format(re.sub(r":\d+", ":1", name, count=1))])
 
 
+@pytest.mark.slow
 def test_ordered_sets_of_any_numeric(db):
     functions = ["percentile_disc(0)", "percentile_disc(0.77)", "percentile_disc('{1,NULL,0.1,0.3,0.55}'::float8[])", "mode()"]
     for order in ["nullif(id % 50, 3) - 20 DESC", "n", "n DESC", "(id % 90 * 0.25)::numeric(6,2) DESC"]:
@@ -157,6 +159,7 @@ def test_ordered_sets_of_any_numeric(db):
     assert db.execute("SELECT percentile_disc(1) WITHIN GROUP (ORDER BY n)::text FROM odd").fetchone() == ("NaN",)
 
 
+@pytest.mark.slow
 def test_ordered_sets_in_descending_order(db):
     for key in "n", "id / 7::float8", "CASE WHEN id % 10 = 0 THEN 'NaN' ELSE id::float8 END":
         calls = ", ".join(f"percentile_cont({fraction}) WITHIN GROUP (ORDER BY {key} DESC)" for fraction in ("0.37", "'{0,0.05,NULL,0.9,1}'::float8[]"))
@@ -204,6 +207,7 @@ def test_a_report_on_recent_rows_has_parallel_workers(bare, db):
     assert "Parallel Seq Scan" in plan(db, query)
 
 
+@pytest.mark.slow
 def test_a_large_tiered_table_is_collected_in_the_engine(bare, db):
     db.execute("CREATE TABLE large (id integer, at date NOT NULL) PARTITION BY RANGE (at)")
     db.execute("CREATE TABLE large_old PARTITION OF large FOR VALUES FROM ('2020-01-01') TO ('2020-02-01')")

@@ -95,6 +95,7 @@ def test_each_column_is_found_behind_those_that_precede_it(db):
     compare_join(db, "day, local, moment", "last > 0")
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize("column", COMPARED)
 def test_comparisons_select_the_rows_that_postgresql_does(db, column):
     for value in COMPARED[column]:
@@ -176,6 +177,7 @@ def test_the_engine_still_aggregates_the_cold_rows_if_a_hot_one_cannot_be_sent(s
     assert work.rows == 7
 
 
+@pytest.mark.slow(keep=1)
 def test_members_of_documents(db, events):
     for use in "doc ->> 'a'", "(doc -> 'a')::text", "doc -> 'bb' ->> 'a'", "doc #>> '{bb,a}'", "doc ? 'a'", "doc ?& '{n,a}'", "doc ->> 'k\"'":
         assert is_whole(db, events, f"SELECT {use}, count(*) FROM {{t}} GROUP BY 1")

@@ -121,6 +121,7 @@ def test_all_short_patterns(db):
     fails(db, "SELECT count(*) FROM cold_texts WHERE v LIKE '%\\'", "22025")
 
 
+@pytest.mark.slow
 def test_the_search_for_a_long_string_takes_linear_time(db):
     wanted = "repeat('a', 1000000) || 'b'"
     for expression, value in [
@@ -173,6 +174,7 @@ def test_a_long_function_obeys(bare, db, query, how):
         wait_for_rest(bare, db)
 
 
+@pytest.mark.slow
 def test_the_end_of_a_transaction_stops_the_search_for_further_rows(bare, db):
     with bare.connect() as other:
         rows = "SELECT a.i FROM cold_numbers AS a JOIN cold_numbers AS b ON a.i / 100000 = b.i / 100000 AND (a.i | b.i) / 480 = 0"

@@ -54,6 +54,7 @@ def cold_scan(db, statement):
     return scan
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize("zone", CHANGES)
 def test_the_engine_agrees_with_a_heap_where_the_clock_changes(db, zone):
     db.execute(f"SET TimeZone = '{zone}'")

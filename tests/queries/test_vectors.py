@@ -206,6 +206,7 @@ def test_writes_keep_the_index_current(bare, db, path, tmp_path):
     assert_like_heap(db, "SELECT * FROM {t} ORDER BY id", table, twin)
 
 
+@pytest.mark.slow
 def test_rows_that_exceed_the_writer_s_memory_are_sorted_as_a_whole(bare, db):
     rows = "SELECT id, tag % 2 AS part, repeat(md5(id::text), 200) AS note, (e::real[])[1:8] AS e FROM source"
     db.execute(f"CREATE TABLE wide USING iceberg WITH (partition_by = 'part') AS {rows}; SELECT coldfront.drain('wide')")

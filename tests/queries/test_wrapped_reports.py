@@ -54,6 +54,7 @@ def answer(bare, kind, preparation, statement):
         return rows, engine_rows(db, statement)
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize("case", CASES)
 def test_the_engine_returns_only_the_groups(bare, case):
     expected, _ = answer(bare, "heap", *CASES[case])

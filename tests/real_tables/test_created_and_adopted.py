@@ -60,6 +60,7 @@ def refuses_copy(db: psycopg.Connection, table: str, error: type[psycopg.Error])
         copy.write("4\tfour\n")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("origin", ["created", "adopted"])
 def test_a_key_an_upsert_an_index_and_a_policy_work_as_on_a_heap(db, origin):
     def refusals(*statements: str) -> list[str]:
@@ -225,7 +226,7 @@ def test_a_table_keeps_its_rows_and_definition_through_a_move_and_a_dump(bare, d
             fails(server, "INSERT INTO moved.t (v) VALUES ('')", "23514")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["lake", "wal"])
 def test_a_dropped_table_comes_back_with_the_same_parts_and_runs_no_code(bare, db, path):
     def dump() -> list[str]:

@@ -61,6 +61,7 @@ def test_sessions_notice_registry_changes_that_fire_no_trigger(stack, db, schema
     db.execute(SIZE)
 
 
+@pytest.mark.slow
 def test_a_new_session_moves_both_tiers_to_another_schema(stack, db, schema, archiver):
     db.execute(f"""CREATE SCHEMA {schema}_new; CREATE TABLE t (ts date NOT NULL) PARTITION BY RANGE (ts);
         CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');

@@ -85,7 +85,7 @@ def play(bare: Bare, script: str, method: str) -> list:
         return found + [(table, outcome(db, f"TABLE ONLY {table}")) for (table,) in tables]
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("case", CASES)
 def test_statements_behave_as_on_a_heap(bare, case):
     expected, found = (play(bare, CASES[case], method) for method in ("heap", "iceberg"))
@@ -96,6 +96,7 @@ def test_statements_behave_as_on_a_heap(bare, case):
     assert [(step, other) for step, other in itertools.zip_longest(expected, found) if step != other][:8] == []
 
 
+@pytest.mark.slow
 def test_concurrent_statements_behave_as_on_a_heap(bare):
     assert list(row_pairs.differences(bare, every=67)) == []
 
@@ -415,6 +416,7 @@ def test_dumps_restore_each_row_once(bare):
         assert drain(copy) == 1
 
 
+@pytest.mark.slow
 def test_undrop_restores_the_definition_and_the_rows(bare):
     db = database(
         bare,

@@ -52,6 +52,7 @@ def restore(db: psycopg.Connection, *definitions: str) -> None:
             db.execute("SELECT coldfront._unguarded(NULL, %s)", [definition])
 
 
+@pytest.mark.slow(keep=3)
 @pytest.mark.parametrize(
     "statement, rows",
     [

@@ -76,7 +76,7 @@ def assert_removes_orphans(server: Postgres, db: psycopg.Connection) -> None:
     assert not orphan.exists() and findings(db, "copies") == findings(db, "tables") == []
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("bare", [{}], indirect=True)
 @pytest.mark.parametrize("answer", ["make_independent", "take_over"])
 def test_a_clone_of_a_stopped_server_removes_nothing_until_it_is_told(bare: Bare, answer: str) -> None:
@@ -106,6 +106,7 @@ def test_a_server_on_another_machine_is_in_doubt_unless_it_has_no_tables(bare: B
         assert MOVED in str(fails(db, PURGE, "55000"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bare", [OFTEN], indirect=True)
 def test_a_snapshot_of_a_running_server_becomes_a_copy(bare: Bare) -> None:
     with bare.connect() as db:
@@ -209,6 +210,7 @@ def test_a_dismissed_clone_becomes_a_copy(bare: Bare) -> None:
         assert_removes_orphans(bare.pg, db)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bare", [{}], indirect=True)
 def test_raw_sql_purges_a_table_that_has_no_relation(bare: Bare) -> None:
     with bare.connect() as db:

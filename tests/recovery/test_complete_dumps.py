@@ -130,6 +130,7 @@ def archive(bare: Bare, original: psycopg.Connection) -> str:
     return dump(bare.pg, "-Fc", user="app")
 
 
+@pytest.mark.slow
 def test_the_dump_of_the_owner_restores_every_kind_of_table(bare, original, expected, archive):
     with database(bare.pg) as db:
         assert restore(bare.pg, db, archive, "--jobs=3") == ""
@@ -164,7 +165,7 @@ def test_each_format_restores_all_rows(bare, original, expected, form, option):
         assert db.execute(DESCRIPTION).fetchall() == original.execute(DESCRIPTION).fetchall()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("table", TABLES, ids=lambda table: table.name)
 def test_a_dump_of_one_table_restores_all_its_rows(bare, original, expected, table):
     path = dump(bare.pg, f"--table-and-children={table}" if table.kind.is_partitioned else f"--table={table}", user="app")
@@ -211,7 +212,7 @@ def test_clean_returns_to_the_dump_and_lets_the_former_files_expire(bare, origin
         assert db.execute("SELECT count(*) FROM coldfront.kept_table WHERE expires").fetchone() == (len(TABLES),)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [["--exit-on-error"], ["--single-transaction"], ["--jobs=3"]], ids=lambda options: options[0][2:])
 def test_clean_replaces_what_the_columns_use(bare, options):
     # Each table has a single dependency, because the first object that is dropped would free it from all others.
@@ -242,6 +243,7 @@ def test_clean_replaces_what_the_columns_use(bare, options):
         assert db.execute(counts).fetchone() == (len(tables), len(tables))
 
 
+@pytest.mark.slow
 def test_clean_keeps_a_table_that_is_not_in_the_dump_but_uses_its_type(bare):
     with database(bare.pg, has_extension=True) as db:
         db.execute("CREATE TYPE state AS ENUM ('new')")
@@ -278,7 +280,7 @@ def test_no_pass_drops_a_partition_that_a_restore_has_yet_to_load(bare):
         assert db.execute('SELECT count(*), (SELECT count(*) FROM events) FROM coldfront_cold."public.events"').fetchone() == (10, 15)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("lifecycle", ["--hot-period", "--retention-period"])
 def test_passes_between_the_schema_and_the_data_keep_the_empty_partitions(bare, lifecycle):
     with database(bare.pg, "source", has_extension=True) as source, database(bare.pg) as db:
@@ -332,6 +334,7 @@ def test_no_pass_comes_between_the_sections_of_a_dump(bare):
         assert db.execute('SELECT count(*), (SELECT bool_and(indisvalid) FROM pg_index) FROM coldfront_cold."public.events"').fetchone() == (10, True)
 
 
+@pytest.mark.slow
 def test_no_row_expires_before_the_foreign_keys_are_restored(bare):
     with database(bare.pg, "source", has_extension=True) as source, database(bare.pg) as db:
         source.execute("""CREATE TABLE orders (id int PRIMARY KEY, ts date); CREATE TABLE items (id int REFERENCES orders ON DELETE CASCADE);
@@ -362,6 +365,7 @@ def test_a_dump_during_a_pass_has_each_row_once(bare):
         assert db.execute(query).fetchall() == source.execute(query).fetchall()
 
 
+@pytest.mark.slow
 def test_a_dump_has_the_rows_of_its_snapshot(bare):
     with database(bare.pg, "source", has_extension=True) as db, bare.pg.connect(dbname="source", autocommit=False) as old:
         db.execute("CREATE TABLE t USING iceberg AS SELECT 'before' AS v; SELECT coldfront.drain('t')")
@@ -442,6 +446,7 @@ def test_two_levels_and_restores_over_a_table_with_other_tiers(bare):
             assert db.execute("SELECT count(*), (SELECT count(*) FROM coldfront.tiered_views) FROM t").fetchone() == (2, registered)
 
 
+@pytest.mark.slow
 def test_a_label_changes_only_the_layout_and_how_files_are_written(bare):
     with database(bare.pg, has_extension=True) as db:
         db.execute("""SET ROLE app; CREATE TABLE t ("set-properties" int, "{""coldfront.owner"": ""x""}" int);
@@ -461,6 +466,7 @@ def test_grants_of_time_travel_follow_their_tables(bare):
         assert db.execute("SELECT relation::text, grantee::text FROM coldfront.time_travel_grant").fetchall() == [("t", "reader")]
 
 
+@pytest.mark.slow
 def test_an_erasure_names_the_table_that_a_restore_has_replaced(bare):
     with database(bare.pg, has_extension=True) as db:
         db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
@@ -505,6 +511,7 @@ def test_a_rest_catalog(bare, stack: Stack):
         assert differing(source, expected, tables) == []
 
 
+@pytest.mark.slow
 def test_clean_replaces_a_table_that_is_adopted_read_only(bare):
     with database(bare.pg, has_extension=True) as db:
         db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
@@ -582,6 +589,7 @@ def test_a_dump_may_have_an_encoding_with_few_characters(bare, original):
     assert "(é)" in Path(dump(bare.pg, "--encoding=LATIN1")).read_text(encoding="latin1")
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "pg_dump --statistics")
 def test_a_read_only_table_is_restored_with_statistics(bare):
     with database(bare.pg, "source", has_extension=True) as source, database(bare.pg, has_extension=True) as db:

@@ -111,7 +111,7 @@ def middle(path: Path) -> int:
     return path.stat().st_size * 4
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["primary", "standby"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_query_reports_damage_until_the_remedy_has_run(pair: Pair, side: str, kind: str) -> None:
@@ -143,6 +143,7 @@ def test_status_finds_a_missing_file_that_nothing_has_read(pair: Pair, side: str
     assert (state, server.state(table)) == ("damaged", "ok")
 
 
+@pytest.mark.slow
 def test_status_saves_its_findings_once_for_many_missing_files(pair: Pair) -> None:
     server = pair.primary
     server.db.execute("""CREATE TABLE many (k int) USING iceberg WITH (partition_by = 'k');
@@ -168,7 +169,7 @@ def test_root_leaves_no_file_that_a_backup_cannot_read(pair: Pair) -> None:
     assert [path for path in pair.primary.warehouse.rglob("*") if path.stat().st_uid == 0] == []
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["primary", "standby"])
 def test_a_server_finds_damage_by_itself(pair: Pair, side: str) -> None:
     server, (table, names) = getattr(pair, side), pair.create()
@@ -210,6 +211,7 @@ def sealed(name: str, content: dict) -> bytes:
     return head + b"%08x" % zlib.crc32(head + rest) + rest
 
 
+@pytest.mark.slow
 def test_the_primary_sends_a_file_that_a_standby_has_lost(pair: Pair) -> None:
     table, names = pair.create()
     (pair.standby.warehouse / names["data"]).unlink()
@@ -221,6 +223,7 @@ def test_the_primary_sends_a_file_that_a_standby_has_lost(pair: Pair) -> None:
     assert findings(pair.standby.db, "files") == [] and differences(pair.standby.db, table) == []
 
 
+@pytest.mark.slow
 def test_damaged_files_are_not_logged(pair: Pair) -> None:
     # The large data file takes several records.
     (large, of_large), (_, of_small) = pair.create(rows=40_000), pair.create()
@@ -291,6 +294,7 @@ def test_only_an_intact_copy_of_the_very_file_is_taken(pair: Pair, kind: str) ->
     assert path.read_bytes() == good.read_bytes()
 
 
+@pytest.mark.slow
 def test_other_engines_read_our_files_and_derive_their_own(pair: Pair) -> None:
     server, (table, _) = pair.primary, pair.create()
     # DuckDB writes this file, to whose footer the checksums are then added.

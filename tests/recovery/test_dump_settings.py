@@ -114,7 +114,7 @@ def test_what_an_interrupted_restore_has_left_can_be_removed(bare: Bare, db: psy
     db.execute(TABLES["iceberg"])
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("cold_rows", ["on", "off"])
 @pytest.mark.parametrize("kind", TABLES)
 def test_a_plain_dump_replaces_the_table(bare: Bare, db: psycopg.Connection, kind: str, cold_rows: str, tmp_path: Path) -> None:
@@ -155,7 +155,7 @@ def test_no_ordinary_role_takes_the_name_of_what_a_restore_has_left(bare: Bare, 
         other.execute("ALTER SCHEMA mine RENAME TO s; DROP SCHEMA s CASCADE")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["_t", "_t_cold"])
 def test_tiering_does_not_take_the_name_of_what_a_restore_has_left(bare: Bare, db: psycopg.Connection, name: str, tmp_path: Path) -> None:
     db.execute(f"CREATE TABLE {name} USING iceberg AS SELECT 1 AS id, now() AS ts")
@@ -169,6 +169,7 @@ def test_tiering_does_not_take_the_name_of_what_a_restore_has_left(bare: Bare, d
     Archiver(bare, tmp_path).run("public.t")
 
 
+@pytest.mark.slow
 def test_the_rules_of_the_hot_tier_cover_the_cold_rows(bare: Bare, db: psycopg.Connection, tmp_path: Path) -> None:
     create(bare, "partitions", tmp_path)
     db.execute("INSERT INTO t VALUES (NULL, '2020-01-03')")
@@ -179,6 +180,7 @@ def test_the_rules_of_the_hot_tier_cover_the_cold_rows(bare: Bare, db: psycopg.C
     db.execute("ALTER TABLE t DROP CONSTRAINT large")
 
 
+@pytest.mark.slow
 def test_a_change_of_the_configuration_is_checked(bare: Bare, db: psycopg.Connection, tmp_path: Path) -> None:
     create(bare, "partitions", tmp_path)
     db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name) VALUES ('public', 't') ON CONFLICT DO NOTHING")

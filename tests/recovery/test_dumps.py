@@ -302,6 +302,7 @@ def test_dumps_that_would_not_restore_are_refused(source: Bare) -> None:
             assert done.returncode == 1 and message in done.stderr
 
 
+@pytest.mark.slow
 def test_the_option_for_foreign_data_asks_for_cold_rows_whatever_the_setting(source: Bare) -> None:
     def lines(setting: str, *options: str) -> list[str]:
         script = tool(source.pg, "pg_dump", f"{source.pg.dbname} {setting}", *options).stdout
@@ -311,7 +312,7 @@ def test_the_option_for_foreign_data_asks_for_cold_rows_whatever_the_setting(sou
     assert lines(SETTING, OPTION) == lines(REFERENCES, OPTION) == lines(SETTING) != lines(REFERENCES)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("are_rows_first", [False, True])
 def test_the_foreign_data_of_an_earlier_release_is_restored(source: Bare, target: Postgres, expected: dict, are_rows_first: bool) -> None:
     with database(target) as db:

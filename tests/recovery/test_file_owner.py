@@ -81,6 +81,7 @@ def test_a_copy_in_the_same_cluster(bare: Bare, kind: str) -> None:
         db.execute(f"DROP DATABASE {table} (FORCE)")
 
 
+@pytest.mark.slow
 def test_the_call_after_a_move_leaves_a_template_copy_a_copy(bare: Bare) -> None:
     fill(bare, "shared", "restored")
     with bare.connect() as db:
@@ -131,6 +132,7 @@ def test_a_base_backup_removes_nothing_until_it_takes_over(bare: Bare) -> None:
         assert_owns(server, copy, "drill")
 
 
+@pytest.mark.slow
 def test_a_damaged_owner_mark_stops_removals_until_it_is_written_again(bare: Bare) -> None:
     fill(bare, "marked")
     with bare.connect() as db:
@@ -172,6 +174,7 @@ def test_a_copy_does_not_become_the_owner_by_adopting_a_table(bare: Bare) -> Non
                 assert_owns(bare.pg, db, table)
 
 
+@pytest.mark.slow
 def test_an_interrupted_drop_spares_a_table_that_a_backup_has_taken_over(bare: Bare) -> None:
     fill(bare, "rescued")
     server = bare.pg.base_backup("rescue", "--no-sync")

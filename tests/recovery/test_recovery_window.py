@@ -219,6 +219,7 @@ def test_a_table_that_was_renamed_back_by_hand_does_not_expire(db, catalog) -> N
     assert not catalog.table_exists("public.rescued")
 
 
+@pytest.mark.slow(keep=1)
 def test_undrop_is_refused_if_undrained_rows_were_discarded(db) -> None:
     fill(db, "partial")
     db.execute("SELECT coldfront.set_write_path('public', 'partial', 'wal')")
@@ -260,6 +261,7 @@ def test_a_table_whose_directory_is_away_loses_no_rows(bare: Bare) -> None:
         assert db.execute("SELECT table_name FROM coldfront_catalog.iceberg_tables WHERE table_name ~ '^away'").fetchall() == [("away",)]
 
 
+@pytest.mark.slow(keep=1)
 def test_an_administrator_restores_its_own_table(db) -> None:
     db.execute("CREATE ROLE dba IN ROLE coldfront_admin; GRANT CREATE ON SCHEMA public TO dba; SET ROLE dba")
     fill(db, "owned")
@@ -371,6 +373,7 @@ def test_the_orphan_task_of_a_neighbor_spares_a_dropped_table(bare: Bare) -> Non
         assert files(root) >= before
 
 
+@pytest.mark.slow
 def test_a_crash_before_the_last_drain_is_published_loses_no_rows(own_stack, gates) -> None:
     db = own_stack.connect()
     db.execute("CREATE TABLE crashed (id int) USING iceberg")

@@ -84,6 +84,7 @@ def lake_name(db: psycopg.Connection, table: str, view: str = "tiered_views") ->
 
 
 # Nothing shorter covers the remedies of a rehearsal, so this test is not marked as slow.
+@pytest.mark.slow
 def test_a_rehearsal_undoes_no_commit_of_its_running_original(rest: Postgres) -> None:
     fill(rest, "t", "gone")
     with rest.connect() as db:
@@ -168,7 +169,7 @@ def test_the_release_of_all_tables_does_not_end_the_doubt(directory: Postgres, k
     assert_intact(directory)
 
 
-@pytest.mark.slow(keep=["pg_upgrade"])
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pg_upgrade", "promotion"])
 def test_the_original_undoes_what_a_rehearsal_has_written_to_a_rest_catalog(rest: Postgres, kind: str) -> None:
     changes = {
@@ -205,6 +206,7 @@ def test_the_original_is_not_told_to_become_a_copy_after_a_rehearsal(directory: 
         assert differences(db, "t") == findings(db, "tables") == findings(db, "copies") == []
 
 
+@pytest.mark.slow
 def test_an_original_keeps_writing_although_its_clone_has_started_first(rest: Postgres) -> None:
     fill(rest, "t", path="lake")
     rest.stop()
@@ -236,7 +238,7 @@ def migrate(db: psycopg.Connection, name: str) -> list[str]:
     return [lake_name(db, name + ending) for ending in ("", "_rows", "_parts")]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["backup", "promotion"])
 def test_a_migration_that_a_copy_has_tried_runs_in_the_original(rest: Postgres, kind: str) -> None:
     fill(rest, "t")

@@ -136,6 +136,7 @@ def test_a_failover_removes_files_only_after_a_take_over(original: Postgres) -> 
             assert "belongs to another database" in str(fails(former, PURGE, "55000"))
 
 
+@pytest.mark.slow
 def test_a_successor_changes_a_rest_catalog_only_once_its_predecessor_is_silent(private_stack: Stack) -> None:
     original, drain = private_stack.pg, "SELECT coldfront.drain('t')"
     original.stop()
@@ -164,7 +165,7 @@ def test_a_successor_changes_a_rest_catalog_only_once_its_predecessor_is_silent(
         assert ("public.t",) in copy.execute("SELECT coldfront._due_drains()").fetchall()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "has_seen_original"), [("promotion", False), ("promotion", True), ("pg_upgrade", False)])
 def test_no_database_of_a_rehearsal_changes_a_rest_catalog_once_one_is_independent(private_stack: Stack, kind: str, has_seen_original: bool) -> None:
     original, drain = private_stack.pg, "SELECT coldfront.drain('t')"

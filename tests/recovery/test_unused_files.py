@@ -104,6 +104,7 @@ def test_a_closed_template_keeps_the_files_of_its_dropped_original(bare: Bare, s
     assert admin.execute(remedy).fetchone()[0] > 0 and has_files(bare, standby, directory) == [False, False]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("removal", ["expiry", "CALL coldfront.erase_deleted_rows('t')", "SELECT coldfront.drop_iceberg_table('public', 't', true)"])
 def test_a_closed_template_gets_its_own_files_before_the_original_removes_any(bare: Bare, admin: psycopg.Connection, removal: str) -> None:
     with new_database(bare.pg, "app") as db:
@@ -134,6 +135,7 @@ def create_original(bare: Bare) -> None:
         change(db, "t", "UPDATE {} SET v = 'changed' WHERE id = 3")
 
 
+@pytest.mark.slow
 def test_an_original_keeps_its_rows_after_its_template_copy_has_taken_over(bare: Bare, admin: psycopg.Connection) -> None:
     create_original(bare)
     admin.execute("CREATE DATABASE next TEMPLATE app")
@@ -149,6 +151,7 @@ def test_an_original_keeps_its_rows_after_its_template_copy_has_taken_over(bare:
         admin.execute(f"DROP DATABASE {name} (FORCE)")
 
 
+@pytest.mark.slow
 def test_an_owner_keeps_its_rows_although_only_the_mark_shows_a_take_over(bare: Bare, admin: psycopg.Connection) -> None:
     create_original(bare)
     admin.execute("CREATE DATABASE next TEMPLATE app")
@@ -163,6 +166,7 @@ def test_an_owner_keeps_its_rows_although_only_the_mark_shows_a_take_over(bare: 
         admin.execute(f"DROP DATABASE {name} (FORCE)")
 
 
+@pytest.mark.slow
 def test_an_owner_keeps_its_rows_although_the_copy_that_takes_over_has_recorded_another(bare: Bare, admin: psycopg.Connection) -> None:
     create_original(bare)
     admin.execute("CREATE DATABASE next TEMPLATE app")
@@ -188,6 +192,7 @@ def test_no_table_is_taken_over_from_the_default_template() -> None:
             assert "default template" in str(fails(db, "SELECT coldfront.take_over('public', 't')", "55000"))
 
 
+@pytest.mark.slow
 def test_no_call_after_a_failover_takes_a_table_from_the_copy_that_has_replaced_its_original(bare: Bare, admin: psycopg.Connection) -> None:
     create_original(bare)
     admin.execute("CREATE DATABASE next TEMPLATE app")
@@ -210,6 +215,7 @@ def test_no_call_after_a_failover_takes_a_table_from_the_copy_that_has_replaced_
         admin.execute(f"DROP DATABASE {name} (FORCE)")
 
 
+@pytest.mark.slow
 def test_removals_wait_for_a_copy_that_is_in_use_until_it_takes_over(bare: Bare, admin: psycopg.Connection) -> None:
     with new_database(bare.pg, "app") as db:
         create_twins(db, "t")

@@ -66,7 +66,7 @@ def t(bare: Bare) -> Iterator[Table]:
         db.execute("SELECT coldfront.drop_iceberg_table('public', 't', true)")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "length", "loss"),
     [
@@ -95,6 +95,7 @@ def test_a_lost_file_is_reported_and_discarded(t: Table, kind: str, length: int 
     assert t.ids() == left
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_stays_reported_until_it_is_repaired(t: Table) -> None:
     path = t.paths["data file"]
     intact = path.read_bytes()
@@ -108,6 +109,7 @@ def test_a_flipped_bit_stays_reported_until_it_is_repaired(t: Table) -> None:
     assert findings(t.db, "files") == []
 
 
+@pytest.mark.slow
 def test_row_counts_reveal_another_file_of_the_same_size(t: Table) -> None:
     path = t.paths["data file"]
     size = path.stat().st_size
@@ -119,6 +121,7 @@ def test_row_counts_reveal_another_file_of_the_same_size(t: Table) -> None:
     assert "1 rows instead of 100" in t.run(1, "verify", "--row-counts")
 
 
+@pytest.mark.slow
 def test_only_lost_files_are_discarded(t: Table) -> None:
     assert "it is intact" in t.run(1, "discard-file", f"--file={t.paths['data file']}")
     assert "has no file" in t.run(2, "discard-file", "--file=/unknown")

@@ -110,6 +110,7 @@ def test_a_standby_checks_and_dumps_its_own_files(pair: Pair, db: psycopg.Connec
     assert [severity for severity, *_ in found] == ["error"] and findings(db, "files") == []
 
 
+@pytest.mark.slow
 def test_maintenance_and_purges_reach_the_standby(pair: Pair, db: psycopg.Connection) -> None:
     before = set(contents(pair.primary))
     create(db, "kept")
@@ -176,7 +177,7 @@ def logged_bytes(server: Postgres, start: str, end: str) -> int:
     return sum(map(int, re.findall(r"len \(rec/tot\): *\d+/ *(\d+)", listing)))
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["load", "drain", "compaction", "rollback_table"])
 def test_a_commit_logs_little_more_than_its_new_files(pair: Pair, db: psycopg.Connection, action: str) -> None:
     name = f"sized_{action}"

@@ -232,7 +232,7 @@ def copy(bare: Bare) -> Iterator[Postgres]:
             yield server
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("table", LEFT)
 def test_every_route_leads_out_of_a_copy(bare: Bare, copy: Postgres, table: str) -> None:
     before = files(bare.pg.dir / "lake")

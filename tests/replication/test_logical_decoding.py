@@ -89,7 +89,7 @@ def bypasses_heap(db: psycopg.Connection) -> bool:
     return db.execute("SELECT (pg_stat_file(pg_relation_filepath('t'))).size = 0").fetchone()[0]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_a_slot_gets_the_changes_of_a_heap_table_and_nothing_else(bare, here, form, tmp_path):
     make(bare, here, form, tmp_path)
@@ -122,7 +122,7 @@ def test_create_table_as_is_decoded(here):
     assert found == decoded(here)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["rows", "partitions"])
 def test_moving_rows_between_the_tiers_is_not_decoded(bare, here, form, tmp_path):
     here.execute(slot())
@@ -273,6 +273,7 @@ def test_raw_sql_cannot_change_rows_that_a_slot_would_miss(bare, here, tmp_path)
     assert here.execute("SELECT count(*) FROM t").fetchone() == (118,)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["wal", "partitions"])
 def test_another_program_cannot_change_rows_that_are_decoded(bare, here, form, tmp_path):
     make(bare, here, form, tmp_path)
@@ -343,6 +344,7 @@ def test_a_slot_on_a_standby_gets_all_changes(bare, here, reports):
         wait_until("the sender to end", lambda: not here.execute("SELECT FROM pg_stat_replication").rowcount)
 
 
+@pytest.mark.slow
 def test_a_slot_that_the_primary_could_not_see_fails_instead_of_skipping_rows(bare, here):
     here.execute(f"CREATE TABLE t ({COLUMNS}) USING iceberg")
     standby = bare.pg.base_backup("absent", "-R")
@@ -365,7 +367,7 @@ def test_a_slot_that_the_primary_could_not_see_fails_instead_of_skipping_rows(ba
         wait_until("the sender to end", lambda: not here.execute("SELECT FROM pg_stat_replication").rowcount)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["wal", "lake", "rows", "partitions"])
 def test_the_other_consumers_see_all_rows_of_a_large_statement(bare, here, form, tmp_path):
     make(bare, here, form, tmp_path)

@@ -29,6 +29,7 @@ def db(bare):
         connection.execute("ROLLBACK; RESET ROLE; DELETE FROM coldfront.partition_config")
 
 
+@pytest.mark.slow
 def test_retention_does_not_lock_new_partitions(bare, db):
     t = Source(bare, db, "partitions-wal")
     db.execute(f"CREATE TABLE {t}_far PARTITION OF {t} FOR VALUES FROM ('2200-01-01') TO ('2201-01-01'); DELETE FROM {t} WHERE id = 5")

@@ -145,7 +145,7 @@ def test_dump_keeps_frozen_buckets(bare, options):
             assert 0 < computed_rows(db, f"TABLE {t.daily}") <= 3
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["coldfront", "reporter"])
 def test_a_dump_of_one_schema_keeps_its_rollups(bare, role):
     name, dump = f"partial_{role}", str(bare.run_dir / "dump")
@@ -169,7 +169,7 @@ def test_a_dump_of_one_schema_keeps_its_rollups(bare, role):
         assert db.execute(counts).fetchone() == (21, 100, 100)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["heap", "iceberg"])
 def test_the_restore_of_a_view_alone_loses_no_bucket_that_was_frozen_since(bare, method):
     name, dump = f"alone_{method}", str(bare.run_dir / "dump")
@@ -243,7 +243,7 @@ def test_a_restore_without_triggers_replaces_the_row_of_a_label(bare, setting):
         assert db.execute("SELECT frozen_below FROM coldfront.rollup_view WHERE rollup = 'loaded_daily'::regclass").fetchall() == [(0,)]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--jobs=2"], ["--no-owner", "--role=keyed"], ["--clean"]], ids=" ".join)
 def test_a_partial_dump_keeps_a_rollup_that_relies_on_a_primary_key(bare, options):
     dump = str(bare.run_dir / "dump")
@@ -282,7 +282,7 @@ def load_without_frozen_ranges(bare, db, name: str, retention: str, *options: st
     bare.pg.tool("pg_restore", "-d", db.info.dsn, "--data-only", dump)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "options"), [("copied", []), ("inserted", ["--inserts"]), ("parallel", ["--data-only", "--jobs=2"])])
 def test_a_restore_of_data_alone_keeps_frozen_buckets(bare, name, options):
     with bare.connect() as db:
@@ -300,6 +300,7 @@ def test_a_restore_of_data_alone_keeps_frozen_buckets(bare, name, options):
         db.execute(f"DROP SCHEMA {name} CASCADE")
 
 
+@pytest.mark.slow
 def test_restored_buckets_that_may_be_frozen_are_not_deleted(bare):
     with bare.connect() as db:
         load_without_frozen_ranges(bare, db, "doubtful", "NULL")

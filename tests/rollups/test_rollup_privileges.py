@@ -82,6 +82,7 @@ def test_a_restricted_owner_cannot_alter_the_stored_table(db, t):
     db.execute(f"DROP VIEW {t.daily} CASCADE; DROP TABLE parent")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("method", ["decoupled", "rows"])
 def test_a_stored_table_in_the_lake(db, t, method):
     stored = f"_{t.daily}_stored"

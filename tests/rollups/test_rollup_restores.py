@@ -67,7 +67,7 @@ class Site:
 
 
 # A dump has the rows of the first schema before those of the extension, and those of the second after them.
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("schema", "options"), [("a", []), ("z", []), ("z", ["--inserts"])])
 def test_the_data_of_a_whole_database_says_which_buckets_are_frozen(bare, schema, options):
     with bare.connect() as db:
@@ -82,6 +82,7 @@ def test_the_data_of_a_whole_database_says_which_buckets_are_frozen(bare, schema
         assert site.sums() == [3, 3]
 
 
+@pytest.mark.slow
 def test_the_owner_decides_about_an_expired_bucket_that_a_delete_has_emptied(bare):
     with bare.connect() as db:
         site = Site(bare, db, "z")
@@ -95,6 +96,7 @@ def test_the_owner_decides_about_an_expired_bucket_that_a_delete_has_emptied(bar
         assert site.sums() == [4, 4]
 
 
+@pytest.mark.slow
 def test_a_schema_from_an_older_dump_loses_no_frozen_bucket(bare):
     with bare.connect() as db:
         site = Site(bare, db, "z")
@@ -182,6 +184,7 @@ def test_nor_is_a_figure_that_is_no_number(bare):
         assert "does not match its rows" in str(fails(db, FREEZE, "55000"))
 
 
+@pytest.mark.slow
 def test_only_a_reader_can_start_the_search_for_frozen_buckets(bare):
     with bare.connect() as db:
         site = Site(bare, db, "z", "sum(('0' || CASE WHEN ts = '1990-01-02 12:00' THEN 'secret' ELSE '1' END)::int)")

@@ -144,7 +144,7 @@ def test_immutable_functions_that_follow_a_setting(bare, db, figure, setting):
         t.check("SELECT", f"SET {setting}", "RESET ALL")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rows", "partitions-wal"])
 def test_retention_freezes_no_bucket_whose_rows_stay(bare, db, kind):
     t = Source(bare, db, kind)
@@ -309,7 +309,7 @@ def test_the_triggers_do_not_obstruct_the_owner(bare, db):
     t.check("SET ROLE loader; ALTER TABLE $t DETACH PARTITION $t_old; ALTER TABLE $t_old ALTER ts TYPE date; RESET ROLE")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lake", "partitions-lake"])
 def test_a_loop_that_changes_the_source(bare, db, kind):
     t = Source(bare, db, kind)

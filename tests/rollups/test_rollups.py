@@ -113,7 +113,7 @@ def test_ddl_on_partitions(bare, db):
     assert db.execute(f"SELECT relname FROM pg_class WHERE relname ~ '^_{t}_.*stored'").fetchall() == []
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "bucket",
     [
@@ -259,7 +259,7 @@ def test_an_interrupted_fill_keeps_its_batches(db, t):
     assert status(db, name, "progress = 1 AND lag = '0'")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rows", "partitions-wal"])
 def test_retention_freezes_whole_buckets(bare, db, kind):
     t = Source(bare, db, kind)
@@ -337,6 +337,7 @@ def test_an_ordinary_role_owns_a_rollup(db):
     db.execute('DROP VIEW "Own days"; DROP TABLE own; DROP SCHEMA app')
 
 
+@pytest.mark.slow
 def test_no_row_expires_if_the_retention_changes_meanwhile(bare, db):
     t = Source(bare, db, "partitions-wal")
     retain = "UPDATE coldfront.partition_config SET retention_period = make_interval(days => current_date - date '{}')".format

@@ -166,7 +166,7 @@ def test_a_client_cannot_continue_after_the_ctid_of_a_row(bare, db, kind):
             assert "as the bound of a range" in refusal(later, f"SELECT ctid::text FROM {TABLES[kind]} WHERE ctid > %s", last)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["wal", "rows", "partitions-wal"])
 def test_rows_may_move_between_the_ranges(bare, admin, kind):
     table = Table("app", f"moving_{TABLES[kind].name}", ALL_KINDS[kind])
@@ -201,6 +201,7 @@ def test_ranges_are_refused_with_a_snapshot_from_before_the_tiering(bare, admin)
             peerdb_read(bare, snapshot, [(str(table), "(2,0)", "(99,65535)")])
 
 
+@pytest.mark.slow
 def test_a_partition_that_is_archived_after_the_snapshot_is_not_skipped(bare, admin):
     table = Table("app", "late", ALL_KINDS["partitions-wal"])
     admin.execute(f"{table.create(COLUMNS)}; {ROWS.format(table, OLD, 1, 10)}")
@@ -319,6 +320,7 @@ def test_postgres_fdw_reads_and_analyzes_every_kind_of_table(bare, admin):
             assert abs(rows - len(IDS)) < 10 and bounds[0] < 100 and bounds[-1] > 3300, (table, rows, bounds)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("name", ["awaiting", "awaiting_old"])
 def test_a_partition_may_get_its_cold_tier_between_two_ranges(bare, name):
     with bare.connect() as admin:

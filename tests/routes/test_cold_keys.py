@@ -151,7 +151,7 @@ def test_a_deleted_key_is_free_although_the_filter_has_it(tables):
     assert tables.db.execute("INSERT INTO t VALUES (2)").rowcount == 1
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_new_key_compares_and_evaluates_like_its_index(tables, kind):
     db = tables.db
@@ -173,7 +173,7 @@ def test_a_new_key_compares_and_evaluates_like_its_index(tables, kind):
     assert db.execute(f"{upsert} RETURNING code").fetchall() == [("7 ",)]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_new_index_must_accept_the_cold_rows(tables, kind):
     db = tables.db

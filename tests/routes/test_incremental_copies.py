@@ -39,7 +39,7 @@ def changed_since(t, position: int) -> tuple:
     return found
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["heap", "wal", "lake", "rows", "partitions"])
 def test_large_statements_are_found_and_older_rows_are_not(make, form):
     t = make(form)
@@ -81,6 +81,7 @@ def test_the_rows_of_an_unknown_writer_are_always_found(make):
         assert t.rows(f"SELECT id FROM {{t}} WHERE {condition}", t.value(POSITION)) == [(1,)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_earlier_values_from_an_unknown_writer_count_as_a_change(make, is_compacted):
     t = make("wal")

@@ -130,6 +130,7 @@ COMPARISONS = [
 ]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["wal", "by_rows", "by_partitions"])
 def test_ranges_of_blocks_cover_cold_rows_or_are_refused(db, kind):
     assert [statement for statement in REFUSED_RANGES if outcome(db, kind, statement) != ["0A000"]] == []

@@ -173,7 +173,7 @@ THROUGH_SUBQUERIES = [
 ]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["wal", "rows", "partitions"])
 def test_a_saved_ctid_is_checked_against_that_of_a_subquery(make, form):
     t = make(form)
@@ -191,6 +191,7 @@ def test_a_saved_ctid_is_checked_against_that_of_a_subquery(make, form):
         refused(t, statement)
 
 
+@pytest.mark.slow
 def test_a_statement_can_compare_the_ctid_of_a_table_with_that_of_its_hot_partition(make):
     t = make("partitions")
     t.run("INSERT INTO {t} VALUES (0, 0)")
@@ -226,7 +227,7 @@ def test_the_trigger_of_a_view_finds_a_row_of_a_partition_by_its_ctid(make):
     assert t.rows(CONTENT) == [(0, 0), (1, 0)]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", FORMS)
 def test_a_ctid_stays_valid_in_its_transaction(make, form):
     t = make(form)
@@ -283,6 +284,7 @@ def test_a_hot_row_keeps_its_ctid_while_others_move(make):
     assert t.rows("DELETE FROM {t} WHERE ctid = %s::tid RETURNING id", place) == [(1,)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["wal", "rows"])
 def test_any_session_distinguishes_tuples_that_reuse_a_tid(bare, make, form):
     """A table editor behind a connection pool reads a ctid in one session, and uses it in another."""
@@ -403,7 +405,7 @@ def test_current_of_needs_no_locking_clause(make, form, has_key):
     refused(t, "DECLARE c CURSOR FOR SELECT count(*) FROM {t}; FETCH c; DELETE FROM {t} WHERE CURRENT OF c", state="24000")
 
 
-@pytest.mark.slow(keep=["wal-READ", "rows-REPEATABLE", "partitions-READ"])
+@pytest.mark.slow(keep=["wal-READ"])
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
 @pytest.mark.parametrize("form", ["heap", *FORMS])
 def test_current_of_in_a_locking_cursor_over_hot_rows(make, form, isolation):
@@ -450,7 +452,7 @@ SORTED_CURSORS = [
 ]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["heap", *FORMS])
 def test_current_of_with_whole_rows_orders_and_joins(make, form):
     t = make(form, has_key=True)
@@ -475,7 +477,7 @@ def test_current_of_with_whole_rows_orders_and_joins(make, form):
             assert t.rows("FETCH ALL c") == t.rows(query) != []
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("form", ["heap", *FORMS])
 def test_current_of_with_a_rule_and_with_another_table(make, form):
     t, log = make(form), make("wal")

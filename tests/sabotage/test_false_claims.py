@@ -27,6 +27,7 @@ def bare() -> Iterator[Bare]:
         yield made
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("holder", ["999999", "moved"])
 def test_a_false_claim_removes_no_file_in_use(bare: Bare, holder: str) -> None:
     with new_database(bare.pg, f"as_{holder}") as db:
@@ -39,6 +40,7 @@ def test_a_false_claim_removes_no_file_in_use(bare: Bare, holder: str) -> None:
         assert bare.files() == before and list(claims.iterdir()) and differences(db, "t") == []
 
 
+@pytest.mark.slow
 def test_nothing_is_removed_while_a_database_cannot_be_examined(bare: Bare) -> None:
     with new_database(bare.pg, "dropped") as db:
         create_twins(db, "t")
@@ -54,7 +56,7 @@ def test_nothing_is_removed_while_a_database_cannot_be_examined(bare: Bare) -> N
         assert not directory.exists() and findings(db, "warehouse") == []
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["flipped_bit", "missing_file", "link_to_the_original", "false_record"])
 def test_the_former_files_stay_unless_the_copy_equals_them(bare: Bare, fault: str) -> None:
     outside = bare.pg.dir / fault

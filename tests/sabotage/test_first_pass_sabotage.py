@@ -65,7 +65,7 @@ def is_refused_and_reported(twins) -> None:
         assert admin.execute(findings).fetchall() == []
 
 
-@pytest.mark.slow(keep=3)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("case", CASES)
 def test_wrong_copies_are_rejected(twins, case):
     phase, change, falsification = CASES[case]
@@ -76,6 +76,7 @@ def test_wrong_copies_are_rejected(twins, case):
     is_refused_and_reported(twins)
 
 
+@pytest.mark.slow
 def test_a_lost_change_of_a_transaction_that_ran_during_the_verification(stack, twins):
     twins.advance_to("catching up")
     with session(stack, autocommit=False) as clerk:
@@ -106,6 +107,7 @@ def test_the_heaps_are_read_again_if_the_wal_has_been_recycled(stack, twins, is_
         assert "again" not in twins.finish()
 
 
+@pytest.mark.slow
 def test_another_index_under_the_name_of_a_counterpart(twins):
     twins.advance_to("ready")
     (name,) = twins.db.execute("SELECT name FROM coldfront._index_pairs('t') WHERE original = 't_kind'::regclass").fetchone()

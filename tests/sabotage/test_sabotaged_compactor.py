@@ -36,7 +36,7 @@ def t(bare: Bare) -> Iterator[Victim]:
         db.execute("SELECT coldfront.drop_iceberg_table(schema_name, table_name, false) FROM coldfront.tiered_views")
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("fault", INCOMPLETE)
 @pytest.mark.parametrize("task", ["compact", "rewrite-manifests"])
 def test_no_rewrite_builds_on_an_incomplete_snapshot(t: Victim, task: str, fault: str) -> None:
@@ -74,6 +74,7 @@ def test_compaction_reads_its_files_back(t: Victim) -> None:
     t.assert_recovers("compact")
 
 
+@pytest.mark.slow
 def test_compaction_commits_no_file_that_was_lost_while_it_waited(t: Victim) -> None:
     before = t.files()
     t.assert_refused(t.run_interrupted("compact", lambda: (t.files() - before).pop().unlink()), "is missing")
@@ -81,6 +82,7 @@ def test_compaction_commits_no_file_that_was_lost_while_it_waited(t: Victim) -> 
     t.assert_recovers("compact")
 
 
+@pytest.mark.slow
 def test_a_damaged_merge_of_delete_files_is_not_committed(t: Victim) -> None:
     """Only automatic runs merge delete files."""
     t.db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name, delete_files, small_file_bytes) VALUES ('public', %s, 2, 0)", [t.name])
@@ -94,6 +96,7 @@ def test_a_damaged_merge_of_delete_files_is_not_committed(t: Victim) -> None:
     assert t.iceberg().current_snapshot().summary["total-delete-files"] == "1"
 
 
+@pytest.mark.slow
 def test_a_compaction_ends_with_the_session_that_has_locked_its_table(t: Victim) -> None:
     """Another compactor could otherwise remove its files as orphans just after it has checked them."""
     sessions = "FROM pg_stat_activity WHERE application_name = 'coldfront-compactor'"
@@ -109,7 +112,7 @@ def test_a_compaction_ends_with_the_session_that_has_locked_its_table(t: Victim)
     t.assert_recovers("compact")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("task", ["compact", "expire"])
 def test_a_task_does_not_go_on_with_another_table_of_the_same_name(t: Victim, task: str) -> None:
     head, bind = metadata_file(t.db, t.name), "UPDATE coldfront.tiered_views SET table_uuid = %s WHERE table_name = %s"
@@ -120,7 +123,7 @@ def test_a_task_does_not_go_on_with_another_table_of_the_same_name(t: Victim, ta
     t.assert_recovers(task)
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("fault", [*INCOMPLETE, "misnamed_file"])
 @pytest.mark.parametrize("task", ["expire", "orphans"])
 def test_nothing_is_removed_from_an_incomplete_table(t: Victim, task: str, fault: str) -> None:
@@ -133,7 +136,7 @@ def test_nothing_is_removed_from_an_incomplete_table(t: Victim, task: str, fault
     assert (t.directory / "orphan.parquet").exists() == (task == "expire")
 
 
-@pytest.mark.slow(keep=["expire-has", "orphans"])
+@pytest.mark.slow(keep=["expire-has"])
 @pytest.mark.parametrize(("task", "fault"), [("expire", "checksum mismatch"), ("expire", "has 0 bytes"), ("orphans", "checksum mismatch")])
 def test_the_files_that_a_damaged_one_has_replaced_are_kept(t: Victim, task: str, fault: str) -> None:
     assert t.run("compact").returncode == 0
@@ -153,6 +156,7 @@ def test_the_files_that_a_damaged_one_has_replaced_are_kept(t: Victim, task: str
     t.assert_recovers(task)
 
 
+@pytest.mark.slow
 def test_a_loss_is_not_forgotten_after_later_commits(t: Victim) -> None:
     with t.short_manifest_list() as cause:
         t.db.execute(f"INSERT INTO {t.name} VALUES (0)")
@@ -162,6 +166,7 @@ def test_a_loss_is_not_forgotten_after_later_commits(t: Victim) -> None:
     t.assert_recovers("expire")
 
 
+@pytest.mark.slow
 def test_a_wrong_summary_can_be_corrected(t: Victim) -> None:
     t.commit_manifests(lambda manifests: manifests, **{"total-data-files": "9"})
     t.assert_refused(t.run("expire"), "--recount")
@@ -170,6 +175,7 @@ def test_a_wrong_summary_can_be_corrected(t: Victim) -> None:
     t.assert_recovers("expire")
 
 
+@pytest.mark.slow
 def test_expiry_spares_the_files_of_another_table(t: Victim) -> None:
     other = Victim(t.bare, t.db)
     with sql_catalog(t.bare.pg) as catalog:
@@ -182,7 +188,7 @@ def test_expiry_spares_the_files_of_another_table(t: Victim) -> None:
     t.assert_recovers("expire")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["short_manifest_list", "misnamed_file"])
 def test_an_erasure_gives_up_nothing_of_an_incomplete_table(t: Victim, fault: str) -> None:
     erase = f"CALL coldfront.erase_deleted_rows('{t.name}', no_other_writers => true)"
@@ -197,6 +203,7 @@ def test_an_erasure_gives_up_nothing_of_an_incomplete_table(t: Victim, fault: st
     assert len(t.iceberg().snapshots()) == 1 and t.problems() == ""
 
 
+@pytest.mark.slow
 def test_the_commits_of_raw_sql_pass_the_checks(t: Victim) -> None:
     for statement in "INSERT INTO {} VALUES (500)", "DELETE FROM {} WHERE id <= 100", "UPDATE {} SET id = -id WHERE id IN (101, 500)":
         t.db.execute("SELECT coldfront.raw_query(%s)", [statement.format(t.reference)])

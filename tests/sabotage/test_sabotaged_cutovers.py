@@ -54,6 +54,7 @@ def assert_next_pass_succeeds(db: psycopg.Connection, archiver, table: str) -> N
     assert "the archiver failed" not in problems(db)
 
 
+@pytest.mark.slow
 def test_a_copy_that_was_skipped_is_not_cut_over(db, archiver, table):
     attempt = stop_at(db, archiver, table, "purged")
     db.execute(f"SELECT coldfront._attempt_exported({attempt}, 20)")
@@ -67,6 +68,7 @@ def test_a_copy_that_was_skipped_is_not_cut_over(db, archiver, table):
     assert_next_pass_succeeds(db, archiver, table)
 
 
+@pytest.mark.slow
 def test_late_steps_leave_a_verified_copy_alone(db, archiver, table):
     attempt = stop_at(db, archiver, table, "verified")
     both(db, CHANGE)
@@ -103,7 +105,7 @@ LOSSES = {
 }
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", LOSSES)
 def test_the_seal_protects_a_large_range(db, archiver, table, loss):
     both(db, ENLARGE)
@@ -114,6 +116,7 @@ def test_the_seal_protects_a_large_range(db, archiver, table, loss):
     assert_next_pass_succeeds(db, archiver, table)
 
 
+@pytest.mark.slow
 def test_a_small_range_is_read_again_even_if_the_seal_is_forged(db, archiver, table):
     attempt = stop_at(db, archiver, table, "verified")
     db.execute(f"{LOSSES['an emptied log'].format(attempt)}; {CHANGE.format('twin')}")
@@ -122,6 +125,7 @@ def test_a_small_range_is_read_again_even_if_the_seal_is_forged(db, archiver, ta
     assert_next_pass_succeeds(db, archiver, table)
 
 
+@pytest.mark.slow
 def test_check_reports_a_refused_cutover(db, schema, archiver, table):
     with about_to_cut_over(db, archiver, table) as (other, going):
         wait_until("the verification", lambda: value(db, f"SELECT is_verified FROM coldfront.archive_attempt {OWN}"))
@@ -140,6 +144,7 @@ def test_rows_that_leave_a_verified_copy_are_missed(db, schema, archiver, table)
     assert_next_pass_succeeds(db, archiver, table)
 
 
+@pytest.mark.slow
 def test_partitions_are_kept_while_a_file_of_their_copy_is_missing(stack, db, archiver, table):
     before = stack.files()
     stop_at(db, archiver, table, "cut_over")
@@ -152,6 +157,7 @@ def test_partitions_are_kept_while_a_file_of_their_copy_is_missing(stack, db, ar
     assert_next_pass_succeeds(db, archiver, table)
 
 
+@pytest.mark.slow
 def test_a_partition_with_a_row_that_was_not_captured_is_kept(db, archiver, table):
     attempt = stop_at(db, archiver, table, "cut_over")
     row = f"INSERT INTO {{}} (id, ts) VALUES (777, {month(-3)})"
@@ -162,6 +168,7 @@ def test_a_partition_with_a_row_that_was_not_captured_is_kept(db, archiver, tabl
     assert_next_pass_succeeds(db, archiver, table)
 
 
+@pytest.mark.slow
 def test_cold_rows_and_columns_may_change_before_the_drop(db, archiver, table):
     stop_at(db, archiver, table, "cut_over")
     both(db, CHANGE)

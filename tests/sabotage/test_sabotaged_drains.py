@@ -66,6 +66,7 @@ def test_a_drain_to_a_rest_catalog_misses_a_lost_batch():
         assert_drain_refuses(server, db, "t")
 
 
+@pytest.mark.slow
 def test_a_batch_of_a_pass_misses_a_lost_batch(stack, db, schema, archiver: Archiver, tables):
     db.execute(TIER)
     with losing_batches(stack):
@@ -105,6 +106,7 @@ def test_shrinking_misses_a_copy_that_is_gone(db, schema, tables):
     assert_equals_twin(db)
 
 
+@pytest.mark.slow
 def test_untiering_misses_lost_deletions(stack, db, schema, archiver, tables):
     db.execute(TIER)
     archiver.run(f"{schema}.t")

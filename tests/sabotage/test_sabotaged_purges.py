@@ -45,6 +45,7 @@ def register(db: psycopg.Connection, name: str, metadata: object) -> None:
     db.execute("INSERT INTO coldfront_catalog.iceberg_tables VALUES ('ice', 'public', %s, %s, NULL, 'TABLE')", [name, str(metadata)])
 
 
+@pytest.mark.slow
 def test_a_dropped_table_whose_record_names_a_live_one(t: Victim) -> None:
     dropped, uuid = Victim(t.bare, t.db), str(t.iceberg().metadata.table_uuid)
     t.db.execute(f"DROP TABLE {dropped.name}")
@@ -60,6 +61,7 @@ def test_a_dropped_table_whose_record_names_a_live_one(t: Victim) -> None:
     assert expire(t.db) == "" and not dropped.files()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_dropped", [False, True], ids=["live", "within the window"])
 def test_a_pending_drop_that_names_the_files_of_another_table(t: Victim, is_dropped: bool) -> None:
     head, uuid, before = str(metadata_file(t.db, t.name)), str(t.iceberg().metadata.table_uuid), t.files()
@@ -76,6 +78,7 @@ def test_a_pending_drop_that_names_the_files_of_another_table(t: Victim, is_drop
     t.assert_intact()
 
 
+@pytest.mark.slow
 def test_a_table_that_the_catalog_has_under_a_second_name(t: Victim) -> None:
     before, raw = t.files(), "SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.{}')"
     register(t.db, "second", metadata_file(t.db, t.name))
@@ -100,6 +103,7 @@ def test_a_table_whose_manifest_names_the_file_of_another(t: Victim) -> None:
     t.assert_intact()
 
 
+@pytest.mark.slow
 def test_a_rest_catalog_is_not_asked_to_purge_the_location_of_a_live_table(own_stack: Stack) -> None:
     """This catalog chooses each location itself, so the test changes the database's record of the live table."""
     with own_stack.connect() as db:
@@ -116,7 +120,7 @@ def test_a_rest_catalog_is_not_asked_to_purge_the_location_of_a_live_table(own_s
         assert db.execute("TABLE stays").fetchall() == [(1,)]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("site", ["bare", "own_stack"])
 def test_a_journal_that_has_lost_its_commit(request: pytest.FixtureRequest, site: str) -> None:
     """A second link keeps the very file, which is the only one that the engine would trust."""

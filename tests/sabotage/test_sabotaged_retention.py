@@ -39,6 +39,7 @@ def tier(db) -> None:
     db.execute("CALL coldfront.tier_table('t', 'ts', '30 days', '1 year')")
 
 
+@pytest.mark.slow
 def test_retention_waits_for_the_first_pass(db, archiver, by_rows):
     db.execute("SET coldfront.first_pass_min_size = 0")
     tier(db)
@@ -55,6 +56,7 @@ def test_a_disabled_lifecycle_deletes_nothing(db, by_rows):
     assert_equals_twin(db)
 
 
+@pytest.mark.slow
 def test_another_time_column_deletes_nothing(db, archiver, by_rows):
     tier(db)
     db.execute(f"UPDATE coldfront.partition_config SET time_column = 'born' {OWN}")
@@ -77,6 +79,7 @@ def test_a_longer_period_that_commits_first_saves_the_rows(stack, db, schema, by
     assert value(db, "SELECT count(*) FROM t") == 100
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Merge on read")
 def test_a_wrong_bound_in_a_manifest_removes_no_file(stack, db, schema, archiver, by_rows):
     db.execute("CALL coldfront.tier_table('t', 'ts', '30 days')")

@@ -52,6 +52,7 @@ def assert_untiers(db, call: str = UNTIER) -> None:
     assert_equals_twin(db)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("call", [UNTIER, f"DO $$BEGIN {UNTIER}; END$$"], ids=["batches", "rewrite"])
 def test_false_progress_and_a_false_summary_lose_no_row(db, by_rows, call):
     assert db.execute(EMPTY_SUMMARY).rowcount == 1
@@ -62,6 +63,7 @@ def test_false_progress_and_a_false_summary_lose_no_row(db, by_rows, call):
     assert_untiers(db, call)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("call", [UNTIER, f"DO $$BEGIN {UNTIER}; END$$"], ids=["batches", "rewrite"])
 def test_a_cutoff_that_hides_the_cold_rows_does_not_give_them_up(db, by_rows, call):
     db.execute("SELECT coldfront._write_row_cutoff('t', '-infinity')")
@@ -70,6 +72,7 @@ def test_a_cutoff_that_hides_the_cold_rows_does_not_give_them_up(db, by_rows, ca
     assert_untiers(db, call)
 
 
+@pytest.mark.slow
 def test_batches_that_find_no_row_do_not_run_without_end(db, by_rows):
     definition = value(db, "SELECT pg_get_functiondef('coldfront._restore_batch(oid, text)'::regprocedure)")
     db.execute(f"{definition.split('LANGUAGE')[0]} LANGUAGE sql AS 'SELECT 0::bigint, true'")
@@ -82,6 +85,7 @@ def test_batches_that_find_no_row_do_not_run_without_end(db, by_rows):
     assert_untiers(db)
 
 
+@pytest.mark.slow
 def test_a_writer_of_cold_rows_does_not_deadlock_with_the_drain_of_an_untiering(stack, db, schema, by_partitions):
     """A block cannot commit the drain before it waits for the table."""
     oldest = "DELETE FROM {} WHERE id = (SELECT min(id) FROM twin)"
@@ -114,6 +118,7 @@ def test_a_rewrite_that_loses_a_row_is_undone(db, by_rows):
     assert_untiers(db)
 
 
+@pytest.mark.slow
 def test_an_old_snapshot_cannot_remove_the_cold_tier(stack, db, schema, archiver, by_rows):
     """That snapshot sees an empty lake and a finished restore, but a pass has moved the rows again."""
     while value(db, RESTORE) is None:
@@ -135,6 +140,7 @@ def test_a_missing_registry_entry_does_not_give_up_the_cold_rows(db, by_rows):
     assert_untiers(db)
 
 
+@pytest.mark.slow
 def test_steps_of_an_earlier_untiering_do_not_harm_a_new_tier(db, archiver, by_rows):
     assert_untiers(db)
     db.execute("CALL coldfront.tier_table('t', 'ts', '30 days')")
@@ -146,6 +152,7 @@ def test_steps_of_an_earlier_untiering_do_not_harm_a_new_tier(db, archiver, by_r
     assert_untiers(db)
 
 
+@pytest.mark.slow
 def test_an_untiering_that_was_called_off_takes_no_further_step(db, by_rows):
     begin, step = "SELECT coldfront._begin_untiering('t')", "SELECT coldfront._untier_step('t', {}, NULL, false)"
     first = value(db, begin)
@@ -160,11 +167,13 @@ def test_an_untiering_that_was_called_off_takes_no_further_step(db, by_rows):
     assert_untiers(db)
 
 
+@pytest.mark.slow
 def test_partitions_come_back_up_to_the_real_cutoff(db, by_partitions):
     db.execute(f"UPDATE coldfront.archive_watermark SET cutoff = '{bound(db, -3)}' {OWN}")
     assert_untiers(db)
 
 
+@pytest.mark.slow
 def test_partitions_come_back_despite_a_false_summary(db, by_partitions):
     assert db.execute(EMPTY_SUMMARY).rowcount == 1
     assert_untiers(db)

@@ -90,6 +90,7 @@ def test_a_lifecycle_goes_with_a_table_that_has_had_no_pass(db: psycopg.Connecti
     assert lifecycles(db) == []
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("role", ["origin", "replica"])
 def test_a_lifecycle_follows_its_table(db: psycopg.Connection, archiver: Archiver, role: str) -> None:
     db.execute(f"CREATE TABLE t AS {ROWS}; CREATE SCHEMA a; SET session_replication_role = {role}; {INSERT}")
@@ -114,6 +115,7 @@ def test_a_lifecycle_follows_a_column_that_is_renamed_from_above(db: psycopg.Con
     db.execute("DROP TABLE u; DROP TYPE shape")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("cause", ["restored without its table", "restored without triggers", "renamed in the catalog"])
 def test_a_stray_lifecycle_deletes_nothing(db: psycopg.Connection, archiver: Archiver, cause: str) -> None:
     if cause == "renamed in the catalog":
@@ -155,7 +157,7 @@ def test_a_table_that_takes_the_name_while_a_step_waits(stack: Bare, db: psycopg
     assert db.execute("SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM u)").fetchone() == (20, 20)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["iceberg", "tiered"])
 def test_a_registry_entry_goes_with_a_temporary_type(stack: Bare, db: psycopg.Connection, archiver: Archiver, kind: str) -> None:
     session = stack.connect()
@@ -172,6 +174,7 @@ def test_a_registry_entry_goes_with_a_temporary_type(stack: Bare, db: psycopg.Co
     db.execute("SELECT coldfront.purge_dropped_table(%s, 't')", [schema])
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("successor", ["before the update", "after the update"])
 def test_the_update_binds_only_lifecycles_that_have_their_table(stack: Bare, db: psycopg.Connection, successor: str) -> None:
     name = f"earlier_{next(_numbers)}"

@@ -162,6 +162,7 @@ def test_partitions_are_advised_with_their_loss_if_rows_are_impossible(owner):
     assert "WARNING: coldfront: the application will lose control of the partitions" in told(owner, command)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("table", ["plain", "parted"])
 def test_the_indexes_that_would_lose_cold_rows_are_named_with_their_use(owner, schema, table):
     owner.execute(f"""{PARTED}; CREATE TABLE plain AS TABLE parted; CREATE INDEX ON {table} (ts); CREATE INDEX ON {table} USING brin (ts);
@@ -192,6 +193,7 @@ def test_the_call_chooses_among_time_columns_unless_it_is_to_delete_rows(owner, 
     owner.execute(call.format(retention))
 
 
+@pytest.mark.slow
 def test_an_owner_tiers_its_tables_with_the_advised_calls(owner, db, schema):
     owner.execute(f"""
         CREATE TABLE products (id int PRIMARY KEY, added date); INSERT INTO products VALUES (0, '2020-01-01'), (1, '2021-01-01');

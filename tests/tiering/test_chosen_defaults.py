@@ -66,6 +66,7 @@ def test_a_pass_reports_its_failure_and_respects_a_pause(db):
     assert "disabled" in str(fails(db, "CALL coldfront.archive_now('stuck')", "55000"))
 
 
+@pytest.mark.slow
 def test_the_server_stands_in_for_an_archiver_that_does_not_run(bare, db, tmp_path):
     def is_due(change: str = "") -> bool:
         db.execute(f"{change}; RESET ROLE")
@@ -101,6 +102,7 @@ def test_the_dry_run_counts_only_whole_partitions(db):
     assert "about 31 of its 60 rows are due" in str(notices)
 
 
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize(
     ("change", "arguments", "order"),
     [
@@ -121,7 +123,7 @@ def test_the_sort_order_is_chosen_only_if_the_indexes_leave_no_doubt(db, change,
     assert ("is device, ts" in str(notices)) == bool(order)
 
 
-@pytest.mark.slow(keep=["rows"])
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["rows", "partitions"])
 def test_a_wrong_time_column_gets_its_real_reason(db, method):
     table = f"by_{method}"

@@ -32,7 +32,7 @@ def phase(twins) -> str:
     return twins.db.execute("SELECT phase FROM coldfront.row_pass").fetchone()[0]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("min_size, cause", [(0, "could not read the table afterward"), (-1, "still needs the rows")], ids=["new heap", "shrinking"])
 def test_overlapping_transactions_on_other_tables(stack, twins, min_size, cause):
     """Each run finds a transaction that outlasts it, and that is older than the last change of the table."""
@@ -77,7 +77,7 @@ def test_an_index_that_cannot_be_built(stack, twins, failure, is_one_run):
     assert phase(twins) == "done"
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["giving up", "a migration"])
 def test_a_discarded_first_pass_returns_the_space_of_its_copies(stack, twins, tmp_path, cause):
     def files() -> set:
@@ -101,6 +101,7 @@ def test_a_discarded_first_pass_returns_the_space_of_its_copies(stack, twins, tm
     twins.compare()
 
 
+@pytest.mark.slow
 def test_an_outage_does_not_cost_the_copies(stack, twins):
     twins.advance_cutoff()
     twins.step()

@@ -90,6 +90,7 @@ def test_changes_between_all_steps(stack, twins):
     twins.finish()
 
 
+@pytest.mark.slow
 def test_a_late_step_of_an_ordinary_pass_leaves_a_first_pass_alone(twins):
     (number,) = twins.db.execute("SELECT coldfront._first_pass_id('t')").fetchone()
     state = "SELECT phase, next_block, packed_to FROM coldfront.row_pass"
@@ -106,6 +107,7 @@ def test_a_late_step_of_an_ordinary_pass_leaves_a_first_pass_alone(twins):
     twins.finish()
 
 
+@pytest.mark.slow
 def test_no_ordinary_pass_begins_after_ddl_has_ended_the_first(twins):
     twins.advance_to("building indexes")
     twins.run("ALTER TABLE @ ADD a int")
@@ -114,6 +116,7 @@ def test_no_ordinary_pass_begins_after_ddl_has_ended_the_first(twins):
     twins.finish()
 
 
+@pytest.mark.slow
 def test_a_ctid_of_the_former_heap_is_refused(stack, twins):
     former = dict(twins.db.execute("SELECT id, ctid::text FROM t WHERE id IN (3, 10, 20, 4990, 4999)").fetchall())
     twins.advance_to("ready")
@@ -151,6 +154,7 @@ def test_no_other_partition_makes_an_outdated_ctid_valid(twins):
     assert db.execute("DELETE FROM parted WHERE ctid = %s AND tableoid = 'old'::regclass RETURNING id", [at]).fetchall() == [(15,)]
 
 
+@pytest.mark.slow
 def test_an_index_that_is_altered_while_the_exchange_waits_gets_a_new_counterpart(stack, twins):
     with stack.connect() as admin:
         admin.execute("SET allow_in_place_tablespaces = on; CREATE EXTENSION IF NOT EXISTS amcheck")
@@ -170,7 +174,7 @@ def test_an_index_that_is_altered_while_the_exchange_waits_gets_a_new_counterpar
         admin.execute("DROP TABLESPACE other")
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     ("statement", "count"),
     [
@@ -193,6 +197,7 @@ def test_a_utility_statement_that_waits_for_the_exchange_reads_all_rows(stack, t
         assert reader.execute(count).fetchone() == (5000,)
 
 
+@pytest.mark.slow
 def test_analyze_does_not_sample_the_copies(twins):
     twins.advance_to("building indexes")
     twins.run("DELETE FROM @ WHERE id % 41 = 0")
@@ -205,6 +210,7 @@ def test_analyze_does_not_sample_the_copies(twins):
     twins.finish()
 
 
+@pytest.mark.slow
 def test_equal_rows_without_a_key(twins):
     twins.run("ALTER TABLE @ DROP CONSTRAINT @_pkey; DROP INDEX @_kind; INSERT INTO @ SELECT * FROM @ WHERE id < 100")
     twins.advance_to("catching up")
@@ -212,6 +218,7 @@ def test_equal_rows_without_a_key(twins):
     twins.finish()
 
 
+@pytest.mark.slow
 def test_an_open_transaction_is_followed(stack, twins):
     twins.advance_cutoff()
     with session(stack, autocommit=False) as clerk:
@@ -254,7 +261,7 @@ def test_writers_beside_the_archiver(stack, twins, restart):
     twins.finish()
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     [
@@ -336,6 +343,7 @@ def test_a_writer_in_another_time_zone(twins):
     twins.finish()
 
 
+@pytest.mark.slow
 def test_an_ordinary_pass_takes_over_if_the_new_heap_rejects_a_row(twins):
     twins.run("UPDATE @ SET note = repeat(note, 3) WHERE id = 100; ALTER TABLE @ ALTER note SET STORAGE PLAIN")
     # With so few rows, that pass does not shrink the heap, which would have to store the row again too.
@@ -397,6 +405,7 @@ def test_other_tables_have_their_turn_during_a_long_index_build(method):
         wait_until("both passes", lambda: db.execute(finished).fetchone() == (2,), 120)
 
 
+@pytest.mark.slow
 def test_writers_do_not_queue_behind_a_discard(stack, twins):
     twins.advance_to("ready")
     with session(stack, autocommit=False) as idle, session(stack) as clerk:
@@ -411,6 +420,7 @@ def test_writers_do_not_queue_behind_a_discard(stack, twins):
     twins.compare()
 
 
+@pytest.mark.slow
 def test_an_invalid_index_on_the_toast_table_of_the_new_heap(stack, twins):
     twins.advance_to("ready")
     (number,) = twins.db.execute("SELECT 't'::regclass::oid").fetchone()
@@ -452,7 +462,7 @@ def test_the_copies_are_closed_to_everybody(stack, twins):
     fails(twins.db, "SELECT coldfront._copy_next_blocks('t'::regclass, 0)", "42501")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["advancing", "copying", "replacing"])
 def test_a_killed_pass_goes_on(twins, point):
     if point == "copying":

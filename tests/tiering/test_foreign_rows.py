@@ -118,7 +118,7 @@ def register(bare, db, key: int, day: datetime.date, name: str = "{}.parquet") -
     db.execute("INSERT INTO twin VALUES (%s, %s)", [key, day])
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["{}.parquet", "{}-cf0123456789ab.parquet"], ids=["random", "of another table"])
 def test_the_name_of_a_file_does_not_make_them_copies(bare, db, name):
     create(bare, db, "partitions")
@@ -144,6 +144,7 @@ def test_the_outdated_copies_of_an_earlier_release_are_deleted_on_request(bare, 
     assert_has_all_rows_after_a_pass(bare, db)
 
 
+@pytest.mark.slow
 def test_a_restore_proves_only_the_files_that_it_has_read(bare, db):
     create(bare, db, "partitions")
     register(bare, db, 3, datetime.date(2020, 6, 6))
@@ -155,7 +156,7 @@ def test_a_restore_proves_only_the_files_that_it_has_read(bare, db):
     assert_has_all_rows_after_a_pass(bare, db)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("erases", [False, True])
 def test_a_compaction_keeps_what_a_restore_has_proved(bare, db, erases):
     create(bare, db, "partitions")

@@ -85,6 +85,7 @@ def test_a_damaged_hot_row_is_found(bare, db):
     assert report.returncode == 2 and 'heap table "coldfront.public.damaged"' in report.stdout, report
 
 
+@pytest.mark.slow
 def test_the_owner_shrinks_a_bloated_hot_tier(bare, db):
     create(db, "bloated", 10000)
     db.execute("UPDATE bloated SET note = note || 'y' WHERE id > 0; DELETE FROM bloated WHERE id > 0 AND id % 4 > 0")

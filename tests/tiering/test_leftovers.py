@@ -62,7 +62,7 @@ def cold_rows(db, *tables: str) -> list[int]:
     return [value(db, f"SELECT lake_rows FROM coldfront.table_size('{table}')") for table in tables]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("reason", "ddl"),
     [
@@ -91,6 +91,7 @@ def test_a_partition_that_cannot_be_tiered_is_left_out(bare, db, reason, ddl):
     assert db.execute("SELECT id FROM e ORDER BY id").fetchall() == [(2,), (3,)]
 
 
+@pytest.mark.slow
 def test_a_partition_with_a_lifecycle_of_its_own_is_not_archived(db):
     db.execute(f"{EVENTS}; {TIER.format('partitions')}")
     db.execute("CREATE TABLE odd (LIKE e); INSERT INTO odd VALUES (0, '1991-06-01'); CALL coldfront.tier_table('odd', 'until', '1 year')")
@@ -133,6 +134,7 @@ def test_ddl_on_other_tables_scans_no_whole_catalog(db):
         assert rows_read("d") < few + 1000
 
 
+@pytest.mark.slow
 def test_retention_and_remedies_spare_a_partition_with_a_lifecycle_of_its_own(bare, db):
     db.execute(f"""{EVENTS}; {LATE}; {TIER.format("rows")}; CREATE FOREIGN TABLE far PARTITION OF e {YEAR(2010)} SERVER far;
                    CREATE TABLE held (LIKE e); INSERT INTO held VALUES (-1, '1901-06-01'), (0, '1980-06-01');
@@ -161,6 +163,7 @@ def test_a_pass_by_partitions_that_has_stopped_deletes_no_rows_on_another_server
         assert value(admin, "SELECT count(*) FROM remote") == 1
 
 
+@pytest.mark.slow
 def test_an_error_in_one_partition_stops_neither_the_others_nor_the_retention(bare, db):
     db.execute(f"{EVENTS}; {LATE}; {TIER.format('rows')}; ALTER TABLE early ADD EXCLUDE (id WITH =)")
     assert "partition public.early: " in str(fails(db, PASS, "55000"))
@@ -190,7 +193,7 @@ def test_rows_expire_although_a_value_stops_the_archiving_of_partitions(db):
     assert db.execute("SELECT id FROM _e_cold ORDER BY id").fetchall() == [(2,), (3,)]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("has_had_pass", [False, True])
 @pytest.mark.parametrize("kind", ["foreign", "tiered"])
 def test_rows_expire_beside_a_partition_that_stops_the_archiving(db, kind, has_had_pass):
@@ -226,6 +229,7 @@ def test_an_unlogged_partition_keeps_only_itself_and_later_ones_from_being_archi
     assert db.execute("SELECT id FROM _e_cold ORDER BY id").fetchall() == [(2,), (3,)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("staying", "state"), [(10, "ok"), (100, "partial")])
 def test_rows_that_iceberg_cannot_store_are_counted(bare, db, staying, state):
     db.execute(f"""{EVENTS}; CREATE TABLE recent PARTITION OF e FOR VALUES FROM ('2021-01-01') TO (MAXVALUE);
@@ -256,6 +260,7 @@ def with_toast(db, recent_values: int) -> str:
     return report
 
 
+@pytest.mark.slow
 def test_space_is_returned_if_only_recent_rows_have_toast_values(bare, db):
     assert with_toast(db, 20) == ""
     assert value(db, "SELECT pg_table_size('e') < pg_table_size('heap') / 3") and reports(bare) == ("ok", "")
@@ -273,6 +278,7 @@ def test_a_shrink_that_gives_up_is_reported(bare, db):
     assert told(db, "CALL coldfront.shrink_hot_tier('e')") == "" and reports(bare) == ("ok", "")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("recent", ["i > 360", "i <= 40"])
 def test_the_space_of_a_few_large_values_is_returned_or_reported(bare, db, recent):
     db.execute(f"""CREATE TABLE e (id int, ts date, body text STORAGE EXTERNAL) WITH (fillfactor = 50);

@@ -61,6 +61,7 @@ def test_random_uuids_are_refused(db, archiver):
     assert "version 4" in archiver.call("register", "--table", "public.log", "--id-scheme", "uuidv7", *RETENTION, code=2).stderr
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("periods", [RETENTION, TIERED], ids=["heap", "tiered"])
 def test_a_pass_leaves_a_registered_table_unchanged(db, archiver, periods):
     log(db, snowflake(db, -20))
@@ -73,6 +74,7 @@ def test_a_pass_leaves_a_registered_table_unchanged(db, archiver, periods):
     archiver.call("set", "--table", "public.log", "--retention-period", "none")
 
 
+@pytest.mark.slow
 def test_values_that_are_already_cold_do_not_expire(db, archiver):
     log(db, snowflake(db, -20))
     archiver.call(*REGISTER, *TIERED)
@@ -82,6 +84,7 @@ def test_values_that_are_already_cold_do_not_expire(db, archiver):
     assert db.execute("SELECT count(*) FROM log").fetchone() == (1,)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("periods", [RETENTION, TIERED], ids=["heap", "tiered"])
 def test_real_ids_expire_and_a_dry_run_shows_their_dates(db, archiver, periods):
     log(db, snowflake(db, -20))
@@ -94,7 +97,7 @@ def test_real_ids_expire_and_a_dry_run_shows_their_dates(db, archiver, periods):
     assert db.execute("TABLE log").fetchall() == []
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("periods", [RETENTION, TIERED], ids=["heap", "tiered"])
 def test_old_ids_expire_only_once_their_epoch_is_named(db, archiver, periods):
     log(db, snowflake(db, -20))

@@ -56,6 +56,7 @@ def agree(db, *statements: str) -> None:
         assert db.execute(statement.format("ev")).fetchall() == db.execute(statement.format("heap")).fetchall(), statement
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("arguments", ["", ", retention_period => '99 years'"])
 def test_without_a_method_each_partition_keeps_its_rows(db, arguments):
     tier(db, arguments)
@@ -107,6 +108,7 @@ def test_the_lake_is_searched_again_only_after_a_change(bare, db):
             fails(db, "TABLE ev_us", "0A000")
 
 
+@pytest.mark.slow
 def test_a_list_partition_whose_partitions_have_all_been_archived(db):
     db.execute("DROP TABLE ev_eu_new, heap_eu_new")
     tier(db, ", method => 'partitions'")
@@ -118,6 +120,7 @@ def test_a_list_partition_whose_partitions_have_all_been_archived(db):
         fails(db, f"INSERT INTO {table}_eu VALUES (1, 'eu', current_date) RETURNING id", "23514")
 
 
+@pytest.mark.slow
 def test_a_new_list_partition_must_be_divided_by_time(db):
     tier(db, ", method => 'partitions'")
     for ddl in (
@@ -141,6 +144,7 @@ def test_a_list_partition_without_a_range_level_does_not_hide_its_cold_rows(db):
     db.execute("TABLE ev_us_new; DROP TABLE ev_us_new; DELETE FROM ev WHERE id = -1; TABLE rest; DROP TABLE rest")
 
 
+@pytest.mark.slow
 def test_a_default_partition_does_not_hide_old_rows(bare, db):
     for table in "ev", "heap":
         db.execute(f"CREATE TABLE {table}_rest PARTITION OF {table}_eu DEFAULT")
@@ -164,6 +168,7 @@ def test_a_default_partition_does_not_hide_old_rows(bare, db):
     agree(db, "TABLE {} ORDER BY id")
 
 
+@pytest.mark.slow
 def test_a_renamed_list_value_does_not_give_archived_rows_to_a_default_partition(db):
     db.execute("DROP TABLE ev; CREATE TYPE region AS ENUM ('eu'); CREATE TABLE ev (id int, region region, ts date NOT NULL) PARTITION BY LIST (region)")
     db.execute(BRANCH.format("ev", "eu", "'eu'") + "CREATE TABLE ev_rest PARTITION OF ev_eu DEFAULT")
@@ -175,6 +180,7 @@ def test_a_renamed_list_value_does_not_give_archived_rows_to_a_default_partition
     assert db.execute(f"SELECT id FROM ev WHERE {rows}").fetchall() == [(-1,)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["text", "area"])
 def test_the_ranges_of_a_dropped_list_partition_cover_no_rows_of_another(db, kind):
     db.execute("DROP TABLE ev; DROP TYPE IF EXISTS area; CREATE TYPE area AS ENUM ('eu', 'us')")
@@ -187,6 +193,7 @@ def test_the_ranges_of_a_dropped_list_partition_cover_no_rows_of_another(db, kin
     fails(db, "TABLE ev_rest", "0A000")
 
 
+@pytest.mark.slow
 def test_a_name_that_is_archived_twice_covers_both_ranges(db):
     db.execute("DROP TABLE ev_eu_new, ev_us_new; CREATE TABLE ev_rest PARTITION OF ev_eu DEFAULT")
     tier(db, ", method => 'partitions'")
@@ -198,6 +205,7 @@ def test_a_name_that_is_archived_twice_covers_both_ranges(db):
     fails(db, "TABLE ev_rest", "0A000")
 
 
+@pytest.mark.slow
 def test_untiering_brings_back_the_names_and_bounds_of_partitions(db):
     db.execute("RESET ROLE; CREATE SCHEMA IF NOT EXISTS parts AUTHORIZATION owner; SET ROLE owner")
     for table in "ev", "heap":
@@ -213,6 +221,7 @@ def test_untiering_brings_back_the_names_and_bounds_of_partitions(db):
     agree(db, "TABLE {} ORDER BY id")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "records",
     [
@@ -238,6 +247,7 @@ def test_a_default_partition_does_not_hide_old_rows_if_ranges_are_unknown(db, re
     assert db.execute("SELECT count(*) FROM ev").fetchone() == (101,)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("by_older_release", [False, True])
 def test_an_archived_partition_keeps_its_name_when_a_list_value_is_renamed(db, by_older_release):
     db.execute("DROP TABLE ev; DROP TYPE IF EXISTS area; CREATE TYPE area AS ENUM ('eu', 'us')")
@@ -270,6 +280,7 @@ def test_filling_a_partition_gives_an_administrator_no_privileges(db):
         fails(db, "SELECT coldfront._fill_for_owner('{}'::regclass, '{}'::regclass, '{}'::regclass, '', '')".format(*tables), "42501")
 
 
+@pytest.mark.slow
 def test_untiering_keeps_the_values_of_a_generated_column(db):
     times = "CREATE OR REPLACE FUNCTION times(int) RETURNS int IMMUTABLE RETURN $1 * {}"
     db.execute(times.format(2))
@@ -317,6 +328,7 @@ def test_a_dump_that_would_miss_cold_rows_is_refused(bare, db):
         assert dump(*options).returncode == 0
 
 
+@pytest.mark.slow
 def test_a_dump_without_the_data_of_a_partition_lacks_its_cold_rows(bare, db):
     def dump(*options: str) -> subprocess.CompletedProcess:
         return bare.pg.tool("pg_dump", "-d", db.info.dsn, "--exclude-table=heap*", *options, check=False)
@@ -330,6 +342,7 @@ def test_a_dump_without_the_data_of_a_partition_lacks_its_cold_rows(bare, db):
         assert (dumped.returncode, dumped.stdout.count("\teu\t")) == (0, rows)
 
 
+@pytest.mark.slow
 def test_a_pattern_of_a_dump_cannot_tell_an_archived_partition_from_the_other_cold_rows(bare, db):
     def dump(*options: str) -> subprocess.CompletedProcess:
         return bare.pg.tool("pg_dump", "-d", db.info.dsn, "--exclude-table=heap*", *options, check=False)
@@ -345,6 +358,7 @@ def test_a_pattern_of_a_dump_cannot_tell_an_archived_partition_from_the_other_co
         assert (dumped.returncode, dumped.stdout.count("\teu\t")) == (0, rows)
 
 
+@pytest.mark.slow
 def test_a_cold_row_needs_a_partition_for_its_value(db):
     tier(db, ", method => 'partitions'")
     for table in "ev", "heap":
@@ -364,6 +378,7 @@ def test_a_cold_row_needs_a_partition_for_its_value(db):
     agree(db, "TABLE {} ORDER BY id")
 
 
+@pytest.mark.slow
 def test_an_untiered_partition_does_not_get_the_name_of_its_neighbor(db):
     """In UTC, each of these months begins in the one before."""
     db.execute("SET timezone = 'Europe/Berlin'; CREATE TABLE local (ts timestamptz NOT NULL) PARTITION BY RANGE (ts)")
@@ -379,7 +394,7 @@ def test_an_untiered_partition_does_not_get_the_name_of_its_neighbor(db):
     db.execute("DROP TABLE local")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("bounds", ["DEFAULT", "FOR VALUES FROM ('2019-01-01') TO (MAXVALUE)"], ids=["default", "late"])
 def test_a_parallel_restore_loads_a_partition_that_has_cold_rows_too(bare, bounds):
     with bare.connect() as admin:

@@ -101,6 +101,7 @@ def test_nor_can_one_that_was_created_for_late_rows(trial, statement):
     trial.execute(statement)
 
 
+@pytest.mark.slow
 def test_such_a_partition_does_not_prevent_untiering(db):
     create_log(db, "again")
     db.execute("CREATE TABLE late PARTITION OF again FOR VALUES FROM ('2020-02-01') TO ('2020-03-01'); INSERT INTO again VALUES ('2020-02-20')")
@@ -109,7 +110,7 @@ def test_such_a_partition_does_not_prevent_untiering(db):
     db.execute("DROP TABLE again")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("start", "end", "is_referenced"), [("'2020-02-10'", "'2100-01-01'", False), ("MINVALUE", "MAXVALUE", True)])
 def test_nor_does_one_across_the_cutoff(db, start, end, is_referenced):
     create_log(db, "across")
@@ -189,6 +190,7 @@ def test_a_name_that_was_not_recorded_gets_a_warning(trial):
     assert trial.warnings == ["coldfront: log_202002 may be an archived partition of public.log, and no rows are removed"]
 
 
+@pytest.mark.slow
 def test_a_dump_keeps_the_names(bare, log):
     def client(name: str, database: str, *arguments: str) -> None:
         bare.pg.tool(name, "-d", f"host=127.0.0.1 port={bare.pg.port} user={bare.pg.user} dbname={database}", *arguments)
@@ -203,7 +205,7 @@ def test_a_dump_keeps_the_names(bare, log):
         fails(copy, "DROP TABLE IF EXISTS public.log_202002", "55000")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("role", "owner", "is_kept"), [("NONE", "other", True), ("app", "app", True), ("app", "other", False)])
 def test_a_label_keeps_names_in_the_schemas_where_its_role_can_create_tables(bare, log, role, owner, is_kept):
     file, database = bare.pg.dir / "parts.sql", f"parts_{role.lower()}_{owner}"
@@ -249,6 +251,7 @@ def layout(db, table: str) -> list:
                            GROUP BY 1, 2 ORDER BY 1""").fetchall()
 
 
+@pytest.mark.slow
 def test_a_restored_partition_without_a_lower_bound_can_be_archived_again(bare, db):
     create_log(db, "twice")
     assert restore(bare, "twice", "-infinity") == 20 and value(db, "SELECT count(*) FROM twice_202001") == 10
@@ -260,6 +263,7 @@ def test_a_restored_partition_without_a_lower_bound_can_be_archived_again(bare, 
     assert [(name, rows) for name, _, rows in layout(db, "twice")] == [("twice_202001", 11), ("twice_202002", 10)]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("start", "rows"), [("2020-03-01", 4), ("2020-05-01", 2)])
 def test_a_partial_restore_returns_whole_partitions(bare, db, start, rows):
     """In UTC, each of these partitions begins in the month before. The last one has no rows in its first months."""
@@ -276,6 +280,7 @@ def test_a_partial_restore_returns_whole_partitions(bare, db, start, rows):
     db.execute("DROP TABLE local")
 
 
+@pytest.mark.slow
 def test_a_restore_leaves_no_range_without_a_partition(bare, db):
     db.execute("CREATE TABLE gapped (day date NOT NULL) PARTITION BY RANGE (day)")
     for month in 1, 3:
@@ -288,6 +293,7 @@ def test_a_restore_leaves_no_range_without_a_partition(bare, db):
     assert value(db, "SELECT count(*) FROM _gapped") == 3
 
 
+@pytest.mark.slow
 def test_untiering_lists_the_names_that_do_not_return(bare, db):
     db.execute("CREATE TABLE years (day date NOT NULL) PARTITION BY RANGE (day)")
     for year in 2018, 2019, 2020:
@@ -322,6 +328,7 @@ def test_only_the_rows_of_the_same_list_partition_count(db):
     assert db.execute("SELECT site FROM sites").fetchall() == [("west",)]
 
 
+@pytest.mark.slow
 def test_a_drop_that_waits_for_the_cutover_is_refused(bare, db, tmp_path):
     create_log(db, "racing", hot_period="100 years")
     db.execute("CALL coldfront.tier_table('racing', hot_period => '30 days')")
@@ -469,6 +476,7 @@ def test_a_query_on_recent_rows_asks_the_engine_nothing(tables, db, sql):
     assert rows(db, sql, "by_rows") == rows(db, sql, "heap")
 
 
+@pytest.mark.slow
 def test_a_lookup_without_the_time_asks_only_the_partition_that_can_have_its_key(bare, tables, db):
     def asked(key):
         sql = f"SELECT * FROM @ WHERE id = {key}"

@@ -70,6 +70,7 @@ def exists(db: psycopg.Connection, table: str) -> bool:
     return db.execute("SELECT to_regclass(%s) IS NOT NULL", [table]).fetchone()[0]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("tree", "part"), [(ONE_LEVEL, "t_old"), (TWO_LEVELS, "t_eu")], ids=["leaf", "branch"])
 def test_the_rules_of_a_partition_hold_for_its_cold_rows(db, archiver, schema, tree, part):
     db.execute(f"""{tree}; CREATE UNIQUE INDEX ON {part} (id, ts);
@@ -82,7 +83,7 @@ def test_the_rules_of_a_partition_hold_for_its_cold_rows(db, archiver, schema, t
     fails(db, "UPDATE t SET id = NULL", "23502")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["ALTER region TYPE text", "RENAME region TO area", "DROP region"])
 def test_a_pass_that_waited_for_a_change_of_columns_lets_writes_go_on(bare, db, archiver, schema, change):
     db.execute(ONE_LEVEL.replace("region text", "region varchar"))
@@ -102,7 +103,7 @@ def test_a_pass_that_waited_for_a_change_of_columns_lets_writes_go_on(bare, db, 
     assert db.execute("SELECT count(*), (SELECT lake_rows FROM coldfront.table_size('t')) FROM t").fetchone() == (3, 3)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["ALTER region TYPE varchar", "RENAME region TO area", "DROP region"])
 def test_a_partition_that_was_detached_and_altered_can_be_written_and_is_kept(db, archiver, schema, change):
     db.execute(f"{ONE_LEVEL}; {TIER.format(BY_PARTITIONS)}")
@@ -116,6 +117,7 @@ def test_a_partition_that_was_detached_and_altered_can_be_written_and_is_kept(db
     assert db.execute("SELECT id FROM t_old").fetchall() == [(-7,)]
 
 
+@pytest.mark.slow
 def test_a_change_that_could_not_be_captured_is_exported_again(bare, db, archiver, schema):
     db.execute(f"{ONE_LEVEL}; {TIER.format(BY_PARTITIONS)}")
     archiver.pause_at("verified", "run", "--table", f"{schema}.t").kill()
@@ -154,6 +156,7 @@ def test_each_rule_of_a_partition_is_an_obstacle(db):
             assert words in fails(db, TIER.format(BY_PARTITIONS), "0A000").diag.message_detail, statement
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "NOT ENFORCED")
 def test_a_rule_that_changes_nothing_is_no_obstacle(db, archiver, schema):
     db.execute(f"""{TWO_LEVELS}; ALTER TABLE t ADD UNIQUE (id, ts, region), ADD CHECK (id > 0);
@@ -208,7 +211,7 @@ EXCLUSIONS = {
 }
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.postgres(18, "WITHOUT OVERLAPS")
 @pytest.mark.parametrize(("what", "path"), [*((what, "lake") for what in EXCLUSIONS), ("primary key", "wal")])
 def test_an_exclusion_holds_for_cold_rows(db, archiver, schema, what, path):
@@ -228,6 +231,7 @@ def test_an_exclusion_holds_for_cold_rows(db, archiver, schema, what, path):
     assert db.execute("SELECT count(*) FROM t").fetchone() == (4,)
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "WITHOUT OVERLAPS")
 def test_an_exclusion_waits_for_the_removal_of_a_cold_row(bare, db, archiver, schema):
     db.execute(f"{STAYS}; ALTER TABLE t ADD {TEMPORAL_KEY}")
@@ -242,6 +246,7 @@ def test_an_exclusion_waits_for_the_removal_of_a_cold_row(bare, db, archiver, sc
             insert.fails("23P01") if is_undone else insert.works()
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "WITHOUT OVERLAPS")
 def test_a_new_exclusion_is_validated_against_cold_rows(db, archiver, schema):
     db.execute(f"{STAYS}; {STAY.format(1, 15, 16)}")
@@ -254,6 +259,7 @@ def test_a_new_exclusion_is_validated_against_cold_rows(db, archiver, schema):
     fails(db, STAY.format(1, 15, 16), "23P01")
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "WITHOUT OVERLAPS")
 def test_a_period_refers_to_cold_rows(db, archiver, schema):
     key = "FOREIGN KEY (room, ts, PERIOD during) REFERENCES t (room, ts, PERIOD during)"

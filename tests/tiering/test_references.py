@@ -31,6 +31,7 @@ def events(stack, db, archiver):
             after.execute("SELECT coldfront.drop_iceberg_table(%s, 'events', true)", [schema])
 
 
+@pytest.mark.slow
 def test_rows_keep_their_parents_on_the_way_to_the_lake_and_back(db, archiver, events):
     db.execute("DELETE FROM parent WHERE id IN (3, 4)")
     assert db.execute(f"SELECT count(*) FROM {events}").fetchone() == (4 * 18,)
@@ -100,6 +101,7 @@ def test_a_child_of_a_parent_that_is_going(stack, db, events):
     assert outcome == ["23503"]
 
 
+@pytest.mark.slow
 def test_a_dump_is_restored_without_the_lake(stack, db, events):
     """Its credentials are in no dump, so cold rows cannot be looked at before somebody has set them."""
     db.execute("CREATE TABLE second (id bigint PRIMARY KEY); INSERT INTO second SELECT generate_series(1, 99)")

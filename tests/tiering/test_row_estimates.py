@@ -93,6 +93,7 @@ def estimate(db, query):
     return db.execute(f"EXPLAIN (FORMAT JSON) {query}").fetchone()[0][0]["Plan"]["Plan Rows"]
 
 
+@pytest.mark.slow(keep=5)
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("table", TABLES)
 def test_estimates_are_within_a_factor_of_two(db, table, shape):

@@ -159,6 +159,7 @@ def test_a_crash_and_writers_lose_and_double_no_row(bare, admin):
         assert_is_heap(checker)
 
 
+@pytest.mark.slow
 def test_a_subscription_finds_a_row_that_comes_back_during_its_search(bare, admin):
     admin.execute("CREATE DATABASE source")
     with session(bare, "none", dbname="source") as source, session(bare) as db:
@@ -246,6 +247,7 @@ def test_an_earlier_restore_does_not_settle_the_other_rows(bare, admin):
         assert value(old, "SELECT count(*) FROM t") == 400
 
 
+@pytest.mark.slow
 def test_an_invalid_key_stops_only_a_rewrite(admin, owners_archiver):
     admin.execute("CREATE UNIQUE INDEX doubtful ON t (nullif(id, 400)); UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'doubtful'::regclass")
     admin.execute("UPDATE pg_index SET indisunique = false WHERE indexrelid = 'doubtful'::regclass")
@@ -261,7 +263,7 @@ def test_an_invalid_key_stops_only_a_rewrite(admin, owners_archiver):
     fails(admin, "REINDEX INDEX doubtful", "23505")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("untier", [UNTIER, f"DO $$BEGIN {UNTIER}; END$$"], ids=["batches", "rewrite"])
 def test_rows_of_other_programs_beyond_the_cutoff_come_back(bare, admin, untier):
     times = [None, value(admin, "SELECT ts FROM t WHERE id = 300"), None]
@@ -283,6 +285,7 @@ def test_rows_of_other_programs_beyond_the_cutoff_come_back(bare, admin, untier)
     assert value(admin, "SELECT count(*) FROM t WHERE filled = 3") == 402
 
 
+@pytest.mark.slow
 def test_the_ctid_of_a_restored_row_is_refused(admin, owners_archiver):
     deleted, kept, restored = (f"SELECT id FROM t WHERE ctid = '{at}'" for (at,) in admin.execute("SELECT ctid FROM t WHERE id IN (198, 199, 200) ORDER BY id"))
     admin.execute("DELETE FROM t WHERE id = 198; SELECT coldfront.drain('t')")

@@ -104,6 +104,7 @@ def test_foreign_keys_are_respected(db, archiver, layout):
     assert (ids(db), db.execute("TABLE item").fetchall()) == (KEPT, [(14,)])
 
 
+@pytest.mark.slow
 def test_referenced_rows_expire_in_batches(stack, db, tmp_path):
     db.execute("CREATE TABLE t (id int PRIMARY KEY, ts timestamptz); CREATE TABLE guard (id int REFERENCES t)")
     db.execute(f"INSERT INTO t {ROWS}; UPDATE t SET ts = ts + id * interval '1 minute'; INSERT INTO guard VALUES (8); {TIER}; {RETAIN}")

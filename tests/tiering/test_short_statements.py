@@ -113,6 +113,7 @@ def test_hot_rows_need_no_engine(shop, form, before, statement):
     assert shop.compare(form, statement, before).requests == 0
 
 
+@pytest.mark.slow(keep=12)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("statement", PAGES)
 def test_a_top_n_query_fetches_few_cold_rows(shop, form, statement):
@@ -120,6 +121,7 @@ def test_a_top_n_query_fetches_few_cold_rows(shop, form, statement):
     assert work.queries <= 2 and work.rows < COLD / 4
 
 
+@pytest.mark.slow(keep=9)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("statement", LONG_PAGES)
 def test_a_sorted_scan_continues(shop, form, statement):

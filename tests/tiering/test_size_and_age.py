@@ -150,6 +150,7 @@ def test_a_round_drains_the_oldest_small_backlogs():
         wait_until("the later rounds", lambda: db.execute(waiting).fetchone() == (None,))
 
 
+@pytest.mark.slow
 def test_many_due_partitions_are_archived_together(bare, db):
     db.execute("CREATE TABLE daily (id int, ts date NOT NULL) PARTITION BY RANGE (ts)")
     for age in range(131):
@@ -236,6 +237,7 @@ def test_the_instances_of_dropped_databases_close(bare, db):
     wait_until("the idle instances to close", lambda: total(scrape(METRICS), "engine_instances") <= 5, 120)
 
 
+@pytest.mark.slow
 def test_a_ctid_fetches_one_cold_row(bare, db):
     tiered(bare, db, "placed", 4000)
     ((cold,), (other,), (hot,)) = db.execute("SELECT ctid FROM placed WHERE id IN (7, 3000, 4050) ORDER BY id")
@@ -364,6 +366,7 @@ def test_an_idle_pass_leaves_vacuum_alone(bare, db):
         vacuum.fails("57014")
 
 
+@pytest.mark.slow
 def test_shrinking_goes_on_where_it_has_stopped(bare, db):
     db.execute("CREATE TABLE shrunk AS SELECT i AS id, current_date - CASE WHEN i < 45000 THEN 100 ELSE 0 END AS ts FROM generate_series(1, 50000) AS i")
     db.execute(TIER.format("shrunk"))

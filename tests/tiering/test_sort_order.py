@@ -89,6 +89,7 @@ def test_later_partitions_get_the_order_under_the_current_names(bare, db, tmp_pa
     assert order(db, "one") == order(db, "two") == '"device", "ts"'
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("kind", ["tiered", "iceberg"])
 def test_a_changed_order_is_applied_to_each_file_once(bare, tmp_path, kind):
     with bare.connect() as db:

@@ -174,6 +174,7 @@ def test_a_prepared_statement_follows_the_cutoff(tiered, db, schema, archiver):
     assert value(db, "EXECUTE recent") == 500
 
 
+@pytest.mark.slow
 def test_the_space_is_returned(twins, db, schema, archiver):
     twins.create(EVENTS)
     size = "SELECT pg_relation_size('t'), pg_indexes_size('t')"
@@ -229,6 +230,7 @@ def test_an_old_snapshot_delays_only_the_return_of_space(stack, twins, db, schem
     assert value(db, "SELECT heap_bytes < bytes_before / 3 FROM coldfront.tiering_progress WHERE schema_name = current_schema")
 
 
+@pytest.mark.slow
 def test_a_writer_that_waits_for_packing_finds_its_row(stack, twins, db, schema, archiver):
     twins.create(EVENTS)
     db.execute(TIER)
@@ -242,6 +244,7 @@ def test_a_writer_that_waits_for_packing_finds_its_row(stack, twins, db, schema,
     assert value(db, "SELECT kind FROM t WHERE id = 5000") == -1
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("conversion", [TIER, "ALTER TABLE t SET ACCESS METHOD iceberg; SELECT coldfront.drain('t')"])
 def test_equal_rows_without_a_key_are_told_apart(stack, db, schema, archiver, conversion):
     db.execute("CREATE TABLE t (ts date, v int, n int); INSERT INTO t VALUES ('2020-01-01', 0, 0), ('2020-01-01', 0, 0)")
@@ -259,6 +262,7 @@ def test_equal_rows_without_a_key_are_told_apart(stack, db, schema, archiver, co
     assert db.execute("SELECT v, n FROM t").fetchall() == [(2, 1)] * 3
 
 
+@pytest.mark.slow
 def test_a_lifecycle_follows_its_partitioned_table(db, schema, archiver):
     db.execute("CREATE TABLE t (id int, ts date) PARTITION BY HASH (id); CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 1, REMAINDER 0)")
     db.execute(f"{TIER}; ALTER TABLE t RENAME ts TO day; INSERT INTO t VALUES (1, '2020-01-01')")

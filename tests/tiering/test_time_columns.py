@@ -68,7 +68,7 @@ def compare_ranges(db):
         same(db, *(f"SELECT id FROM @ WHERE ts {operator} '{value}'" for operator in ("=", ">=", "<")))
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("type_name", FORMS)
 def test_a_time_column_is_found_and_bounds_the_cold_rows(bare, db, type_name):
     create(db, type_name, FORMS[type_name])
@@ -104,7 +104,7 @@ def test_numbers_that_are_no_times_keep_their_order(bare, db, type_name):
     compare_ranges(db)
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     ("type_name", "value", "change", "cold"),
     [
@@ -128,7 +128,7 @@ def test_a_conversion_keeps_the_time_column(bare, db, type_name, value, change, 
     compare_ranges(db)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["DROP ts", "ALTER ts TYPE timestamptz USING to_timestamp(ts)", "DROP ts, ADD ts text DEFAULT 'x'"])
 def test_a_table_that_loses_its_time_column_stays_tiered(bare, db, change):
     create(db, "integer", SECONDS)
@@ -149,6 +149,7 @@ def test_retention_needs_its_time_column(bare, db):
     compare_ranges(db)
 
 
+@pytest.mark.slow
 def test_a_conversion_to_another_unit_cannot_mislead_retention(bare, db):
     create(db, "bigint", SECONDS + " * 1e3")
     tier(bare, db, "'ts', '30 days', '10 years'")
@@ -167,7 +168,7 @@ def test_retention_is_safe_before_any_partition_has_a_cold_tier(bare, db):
     assert db.execute("SELECT count(*) FROM t").fetchone() == (9,)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["rows", "partitions"])
 def test_retention_keeps_a_few_recent_rows_in_a_coarser_unit(bare, db, method):
     now = db.execute(f"SELECT {SECONDS.format('now()')}::bigint").fetchone()[0]

@@ -139,7 +139,7 @@ READS = [
 ]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("server, is_partitioned", [("primary", False), ("standby", False), ("standby", True)])
 def test_an_open_transaction_finds_the_rows_that_have_moved(site, db, archiver, server, is_partitioned):
     """It keeps its locks, so nothing makes PostgreSQL look at its cached plans again. Each statement has its own session."""
@@ -173,6 +173,7 @@ def test_an_open_transaction_finds_the_rows_that_have_moved(site, db, archiver, 
             session.close()
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("statement", ["{}", "CREATE TEMP TABLE copied (id int); INSERT INTO copied {}"], ids=["query", "write"])
 def test_rows_move_while_a_statement_is_planned(site, db, archiver, statement):
     tier(db, archiver)
@@ -189,6 +190,7 @@ def test_rows_move_while_a_statement_is_planned(site, db, archiver, statement):
         assert planning.works() == 99
 
 
+@pytest.mark.slow
 def test_a_function_is_planned_again_only_once(site, db, archiver):
     """Before PostgreSQL 18, an SQL function keeps its plan until the calling query ends."""
     tier(db, archiver)
@@ -206,6 +208,7 @@ def test_a_function_is_planned_again_only_once(site, db, archiver):
         assert (reader.execute("FETCH 10 calls").fetchall(), plans) == ([(99,)] * 10, [])
 
 
+@pytest.mark.slow
 def test_a_cutoff_waits_for_writers(site, db, archiver):
     """A writer of hot rows has not excluded the batches."""
     tier(db, archiver)
@@ -244,6 +247,7 @@ def test_a_cutover_waits_for_a_report_on_a_standby(site, db, archiver):
     assert value(db, "SELECT count(*) FROM _t") == 200
 
 
+@pytest.mark.slow
 def test_that_wait_is_bounded(site, db, archiver):
     _, standby = site
     partitioned(db, archiver)

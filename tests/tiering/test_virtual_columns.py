@@ -53,6 +53,7 @@ def data_files(bare: Bare) -> set[str]:
     return {name for name in bare.files() if name.endswith(".parquet")}
 
 
+@pytest.mark.slow
 def test_a_table_is_tiered_used_restored_and_untiered(bare, db):
     tables = Forms(bare, db, TIERED, COLUMNS, ROWS)
     for form in TIERED:
@@ -86,6 +87,7 @@ def test_a_table_is_tiered_used_restored_and_untiered(bare, db):
     tables.agree(kinds, ALL)
 
 
+@pytest.mark.slow
 def test_a_virtual_column_changes_no_data_file(bare, db):
     rows = f"INSERT INTO @t SELECT i, CASE WHEN i > 90 THEN {NEW} ELSE {OLD} END, i FROM generate_series(1, 100) AS i"
     tables, before = Forms(bare, db, TIERED, "id int, ts date NOT NULL, n int", rows), data_files(bare)

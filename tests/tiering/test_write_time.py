@@ -104,7 +104,7 @@ def test_statements_on_recent_keys_need_neither_the_engine_nor_the_lock_of_drain
             assert work.requests == 0, statement
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["", ", PRIMARY KEY (id)", ", PRIMARY KEY (note)"])
 def test_the_first_pass_follows_changes_of_copied_rows(twins, key):
     twins.create(f"(id int, note text{key})")

@@ -84,6 +84,7 @@ def t(server):
         yield Lake(server, db)
 
 
+@pytest.mark.slow(keep=1)
 def test_each_statement_is_a_snapshot_and_only_the_last_becomes_current(t):
     t.create()
     t.db.execute("INSERT INTO t VALUES (1, 'a'), (2, 'b'), (3, 'c'); UPDATE t SET v = 'x' WHERE id = 1; DELETE FROM t WHERE id = 2")
@@ -112,7 +113,7 @@ def test_a_drain_is_one_snapshot(t):
     assert t.operations() == ["append", "overwrite"]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("statement", ["TRUNCATE t", "DELETE FROM t"])
 def test_removing_all_rows_changes_only_metadata(t, statement):
     t.create()

@@ -44,7 +44,7 @@ def old(bare):
         yield connection
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_an_older_snapshot_reads_all_rows_after_column_changes(bare, db, old, form):
     t = Pair(bare, db, form, COLUMNS, ROWS, "CREATE INDEX ON @ (id)")
@@ -70,7 +70,7 @@ def test_a_key_that_is_newer_than_the_snapshot(bare, db, old):
     assert t.same("SELECT a FROM @ WHERE id = 5", old) == [("new",), ("old",)]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["wal", "rows", "partitions-wal"])
 def test_a_drain_fails_only_a_transaction_that_conflicts(bare, db, old, form):
     t = Pair(bare, db, form, COLUMNS, ROWS, "CREATE UNIQUE INDEX ON @ (id, ts)")
@@ -107,6 +107,7 @@ def test_drained_rows_of_a_cursor_and_equal_rows(bare, db, old):
     t.same("TABLE @")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("bulk_rows", [0, 1])
 def test_a_large_load_neither_hides_a_conflict_nor_causes_one(bare, db, old, bulk_rows):
     t = Pair(bare, db, "wal", "id int, n int", "INSERT INTO @ VALUES (0, 0)")
@@ -145,7 +146,7 @@ def test_a_key_lock_after_a_drain(bare, db, old, change, expected):
         old.execute("ROLLBACK TO s")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_a_stable_function_that_waits_for_a_change_of_columns(bare, db, old, form):
     t = Pair(bare, db, form, COLUMNS, ROWS)
@@ -161,6 +162,7 @@ def test_a_stable_function_that_waits_for_a_change_of_columns(bare, db, old, for
     assert old.execute("TABLE seen").fetchall() == [("b5", "b5")]
 
 
+@pytest.mark.slow
 def test_a_pass_spares_a_row_that_a_waiting_statement_is_going_to_change(bare, db, old):
     t = Pair(bare, db, "rows", "id int PRIMARY KEY, n int", "INSERT INTO @ SELECT i, 0, '2020-01-01' FROM generate_series(1, 9) AS i")
     db.execute(f"INSERT INTO {t} VALUES (950, 0, '2100-01-01'), (951, 0, '2100-01-01')")
@@ -212,7 +214,7 @@ def test_a_new_serial_column_numbers_the_oldest_rows_first(bare, db, form):
     assert t.same("SELECT count(*) FROM @ WHERE number = id") == [(501,)]
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["rows", "partitions-wal"])
 def test_a_saved_ctid_after_the_end_of_tiering(bare, db, form):
     t = Pair(bare, db, form, COLUMNS, ROWS)
@@ -223,6 +225,7 @@ def test_a_saved_ctid_after_the_end_of_tiering(bare, db, form):
     assert db.execute(f"SELECT id FROM {t} WHERE ctid = '{present}'").fetchall() == [(5,)]
 
 
+@pytest.mark.slow
 def test_a_key_check_of_an_earlier_transaction_does_not_count_as_a_read():
     """In this round, a transaction only checks keys, and the next one of its session reads the table after a renaming of columns."""
     arguments = "--statements 0 --seed 9 --first-round 1 --kind rows --sessions 256".split()

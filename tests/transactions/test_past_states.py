@@ -68,6 +68,7 @@ def test_changes_that_keep_the_values_keep_them_at_any_size(t, defers, deleted):
     assert texts(t, "t") == texts(t, "copy")
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "change",
     [
@@ -113,7 +114,7 @@ def test_a_rollback_does_not_empty_a_column(t):
         assert "would lose its values" in str(fails(t.db, rollback(old), "55000"))
 
 
-@pytest.mark.slow(keep=4)
+@pytest.mark.slow(keep=2)
 @pytest.mark.parametrize(
     "ending",
     [

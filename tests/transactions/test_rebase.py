@@ -115,7 +115,7 @@ CASES = {
 }
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("ours", "theirs", "rows"), CASES.values(), ids=CASES)
 def test_both_changes_apply(t, ours, theirs, rows):
     t.create("1a 2a 3a", "4b 5b")
@@ -126,6 +126,7 @@ def test_both_changes_apply(t, ours, theirs, rows):
     strictly_valid(t.env, t.schema, "t", read=False)
 
 
+@pytest.mark.slow
 def test_a_drain_deletes_only_as_many_equal_rows_as_it_saw(t):
     t.create("1a 1a 2a 3b", options="WITH (partition_by = 'v')", path="wal")
     t.db.execute("DELETE FROM t WHERE id = 1; UPDATE t SET v = 'c' WHERE id = 3")
@@ -135,6 +136,7 @@ def test_a_drain_deletes_only_as_many_equal_rows_as_it_saw(t):
     t.expect("1a 2a 3c")
 
 
+@pytest.mark.slow
 def test_rows_of_all_types_are_found_after_a_schema_change(t):
     t.create(columns="id int, v text, gone int, small int, f float8, n numeric(9, 2), at timestamptz, d date, b bytea, ok bool, u uuid, list int[]")
     t.db.execute("""INSERT INTO t SELECT i, 'a', i, i, 'NaN', 1.5, now(), now(), 'x', true, gen_random_uuid(), ARRAY[i, NULL] FROM generate_series(1, 2) i;
@@ -146,6 +148,7 @@ def test_rows_of_all_types_are_found_after_a_schema_change(t):
     t.expect("1a 2x 3x 4a")
 
 
+@pytest.mark.slow
 def test_a_key_keeps_one_version_of_a_row_that_both_changed(t):
     t.create("1a 2a 3a 4a 5a 6a", columns="id int PRIMARY KEY, v text", path="wal")
     t.db.execute("UPDATE t SET v = 'x' WHERE id IN (1, 2, 5); DELETE FROM t WHERE id IN (3, 4)")
@@ -170,6 +173,7 @@ def expect_keys_set_aside(t, table, rows: str, theirs: str) -> None:
     assert t.db.execute(remedy).fetchone() == (1,)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(("also", "rows"), [("", "1a 2n 3f"), (UPDATE.replace("2", "1"), "1x 2n 3f")], ids=["append", "update"])
 def test_a_key_that_both_added_keeps_one_row(t, also, rows):
     t.create("1a", columns="id int PRIMARY KEY, v text")
@@ -185,6 +189,7 @@ def test_a_second_key_that_both_added_keeps_one_row(t):
     expect_keys_set_aside(t, table, "1a 2n 4f", "3n")
 
 
+@pytest.mark.slow
 def test_a_key_that_the_other_program_adds_last_is_reported(t):
     t.create("1a", columns="id int PRIMARY KEY, v text")
     work = "SELECT coldfront._check_keys(t, true) FROM coldfront._key_check_candidates() AS t"
@@ -198,6 +203,7 @@ def test_a_key_that_the_other_program_adds_last_is_reported(t):
     assert t.reports() == []
 
 
+@pytest.mark.slow
 def test_a_drain_finds_a_key_that_was_added_after_its_check(t):
     t.create("1a", columns="id int PRIMARY KEY, v text", path="wal")
     t.db.execute("INSERT INTO t VALUES (2, 'n')")
@@ -208,6 +214,7 @@ def test_a_drain_finds_a_key_that_was_added_after_its_check(t):
     expect_keys_set_aside(t, table, "1a 2n 3n 4x", "2f")
 
 
+@pytest.mark.slow
 def test_a_key_is_found_although_its_transaction_outlasts_drains(t, own_stack):
     t.create("1a", columns="id int PRIMARY KEY, v text", path="wal")
     with own_stack.connect() as slow, slow.transaction():
@@ -221,6 +228,7 @@ def test_a_key_is_found_although_its_transaction_outlasts_drains(t, own_stack):
     assert "(id) = (9)." in t.reports()[0][0]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("is_rebased", [False, True], ids=["drain", "rebase"])
 def test_a_dropped_key_sets_no_row_aside_although_the_snapshot_has_it(t, own_stack, is_rebased):
     t.create("1a", columns="id int PRIMARY KEY, v text UNIQUE")
@@ -321,6 +329,7 @@ def test_without_a_key_reads_fail_until_the_rows_are_corrected(t):
     assert t.reports() == [] and t.db.execute(state).fetchone() == ("ok",)
 
 
+@pytest.mark.slow
 def test_a_change_that_subscribers_have_missed_is_reported(t):
     t.create("1a")
     t.db.execute("CREATE PUBLICATION p FOR TABLE t")
@@ -337,6 +346,7 @@ def test_a_change_that_subscribers_have_missed_is_reported(t):
     assert t.reports() == []
 
 
+@pytest.mark.slow
 def test_a_rollback_that_subscribers_have_missed_is_reported(t):
     t.create("1a", "2a")
     t.db.execute("CREATE PUBLICATION q FOR TABLE t")
@@ -389,6 +399,7 @@ def test_a_compaction_does_not_revive_deleted_rows(t, own_stack, tmp_path):
     t.expect("3a 4b 5b")
 
 
+@pytest.mark.slow
 def test_an_append_needs_no_file_of_its_base(t, own_stack):
     t.create("1a")
     t.gate.answer(b"add-snapshot", 403, times=1000)

@@ -36,6 +36,7 @@ def test_a_handled_error_leaves_the_outer_transaction(db, t):
     assert rows(db) == [(1, "a"), (2, "b"), (3, "c"), (5, "kept")]
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
 def test_changes_of_own_rows_are_kept(db, t, isolation):
     with db.transaction():

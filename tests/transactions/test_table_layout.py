@@ -18,7 +18,7 @@ def layout(t) -> tuple[list, list]:
     return [(field.source_id, str(field.transform)) for field in table.spec().fields], [str(field) for field in table.sort_order().fields]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("path", ["lake", "wal"])
 def test_the_owner_changes_the_layout(t, path):
     t.create(partition="bucket(2, id)", path=path)
@@ -82,7 +82,7 @@ def test_a_column_takes_the_former_name_of_a_partition_column(t, is_one_transact
     assert t.rows(f"SELECT r['id']::int FROM iceberg_scan('{t.ref}') r WHERE r['w'] = 'a'") == [(1,)]
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("option", ["partition_by", "sort_by"])
 def test_dropping_a_column_of_the_layout(t, option):
     t.create("id int, v text, k int")
@@ -94,7 +94,7 @@ def test_dropping_a_column_of_the_layout(t, option):
     t.check([(1, "c"), (2, "c")])
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("columns", ["u uuid, id bigint", "u uuid, id text"])
 def test_buckets_of_a_uuid_are_those_of_the_specification(t, columns):
     keys = [uuid.uuid5(uuid.NAMESPACE_OID, str(n)) for n in range(8)]

@@ -69,7 +69,7 @@ def test_every_committed_state_can_be_read_and_restored(t, path):
         t.check(rows)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @both_paths
 def test_rollback_is_transactional_and_can_be_undone(t, path):
     t.create(path=path)
@@ -102,7 +102,7 @@ def test_rollback_is_transactional_and_can_be_undone(t, path):
     t.check([(5, "own!"), (6, "f!")])
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.postgres(17, "MERGE with NOT MATCHED BY SOURCE")
 @both_paths
 def test_a_past_state_behaves_like_a_heap_copy(t, path):
@@ -258,6 +258,7 @@ def test_a_transaction_that_truncates_and_reloads_is_one_state(t, level):
     assert [t.rows(f"SELECT * FROM {at(state)} ORDER BY id") for state in states(t)] == [ROWS, [(4, "d")], ROWS[:2]]
 
 
+@pytest.mark.slow
 @rest
 def test_restored_files_survive_maintenance(t, compactor):
     t.create()

@@ -24,7 +24,7 @@ def new_role(db: psycopg.Connection) -> str:
     return role
 
 
-@pytest.mark.slow(keep=["assertion"])
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     ["ASSERT false", "RAISE query_canceled", "PERFORM pg_sleep(600)", "PERFORM set_config('exit_on_error', 'on', false); RAISE 'no'"],
@@ -51,6 +51,7 @@ def test_the_code_of_one_owner_stops_neither_the_other_conversions_nor_the_drain
         db.execute(CONVERT)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("feature", ["ALTER VIEW public.t SET (security_invoker)", "CREATE RULE keep AS ON DELETE TO public.t DO INSTEAD NOTHING"])
 @pytest.mark.parametrize("privilege", ["SELECT", "SELECT (v)"])
 def test_a_role_that_could_not_read_the_view_cannot_read_its_table(db, feature, privilege):
@@ -90,6 +91,7 @@ def test_a_comment_does_not_make_an_identity_of_any_type(db):
     assert db.execute("INSERT INTO u DEFAULT VALUES RETURNING id").fetchone() == ("1",)
 
 
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("taken, name", [('CREATE TABLE "public.t" ()', "t_private.t_table"), ("CREATE TYPE t_table AS ENUM ()", "t_private.t_table1")])
 def test_the_names_of_another_role_do_not_prevent_the_conversion(db, taken, name):
     unguarded(db, "ALTER VIEW public.t SET (security_invoker)")

@@ -111,7 +111,7 @@ def test_what_needs_the_conversion_names_it(db):
     assert (f"{CONVERT};",) in db.execute("SELECT remedy FROM coldfront.check()").fetchall()
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize(
     "feature",
     [
@@ -137,6 +137,7 @@ def test_a_view_that_would_lose_something_stays_in_front_of_its_table(db, featur
     assert_works_for_the_application(db, "t_table")
 
 
+@pytest.mark.slow
 def test_a_stored_view_with_a_rule_stays_in_front_of_its_table():
     with stored.embedded("0.6.0") as server, server.connect() as db:
         db.execute("CREATE RULE keep AS ON DELETE TO kept.direct DO INSTEAD NOTHING; ALTER EXTENSION coldfront UPDATE")
@@ -146,6 +147,7 @@ def test_a_stored_view_with_a_rule_stays_in_front_of_its_table():
         assert differences(db, "kept.direct") == []
 
 
+@pytest.mark.slow
 def test_the_update_removes_the_stored_values_of_former_settings():
     with stored.embedded("0.6.0") as server, server.connect() as db:
         db.execute("""
@@ -158,6 +160,7 @@ def test_the_update_removes_the_stored_values_of_former_settings():
         assert db.execute(found).fetchone() == (["work_mem=5MB"], 1)
 
 
+@pytest.mark.slow
 def test_a_view_of_0_2_0_with_a_rule_keeps_its_undrained_changes():
     with stored.embedded("0.2.0") as server, server.connect() as db:
         db.execute("CREATE RULE keep AS ON DELETE TO kept.undrained DO INSTEAD NOTHING; ALTER EXTENSION coldfront UPDATE")
@@ -174,6 +177,7 @@ def restored(bare: Bare, db: psycopg.Connection, dump: str) -> psycopg.Connectio
     return other
 
 
+@pytest.mark.slow
 def test_the_worker_converts_the_parts_of_a_restored_view(bare, db):
     with restored(bare, db, bare.pg.tool("pg_dump", "-d", db.info.dsn).stdout) as other:
         assert (kind(other, "t"), differences(other, "t")) == ("v", [])
@@ -189,6 +193,7 @@ def test_the_worker_converts_the_parts_of_a_restored_view(bare, db):
         assert differences(other, "t") == []
 
 
+@pytest.mark.slow
 def test_a_view_that_was_dumped_as_a_table_keeps_its_identity(bare, db):
     """Releases 0.5.0 and 0.6.0 dumped a plain view as a table with a serial column, whose sequence has a comment."""
     db.execute(CONVERT)
@@ -201,6 +206,7 @@ def test_a_view_that_was_dumped_as_a_table_keeps_its_identity(bare, db):
         assert_works_for_the_application(other, "t")
 
 
+@pytest.mark.slow
 @pytest.mark.postgres(18, "NOT NULL NOT VALID")
 def test_a_constraint_that_was_not_valid_stays_so(bare, db):
     change(db, "t", "INSERT INTO {} VALUES (300, NULL)")
@@ -220,6 +226,7 @@ def test_the_writers_of_a_view_with_a_rule_for_insert_keep_its_identity(db):
     assert db.execute("SELECT has_sequence_privilege('public', 't_id', 'USAGE')").fetchone() == (False,)
 
 
+@pytest.mark.slow
 def test_a_dump_after_the_update_has_the_privileges_on_an_identity(bare, db):
     db.execute("GRANT USAGE ON SEQUENCE t_id TO PUBLIC; GRANT SELECT ON SEQUENCE t_id TO app")
     stored.pretend_release(db)

@@ -55,7 +55,7 @@ def test_each_stored_release_reaches_the_current_version_in_one_step(stack):
         assert {path for (path,) in paths} == {f"{release}--{current}" for release in RELEASES}
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_update_makes_what_an_installation_makes(database, release):
     with stored.single_server(release) as server, server.connect() as old:
@@ -69,6 +69,7 @@ def add_to_extension(db: psycopg.Connection, signature: str, definition: str) ->
     db.execute(f"CREATE FUNCTION coldfront.{signature} RETURNS {definition}; ALTER EXTENSION coldfront ADD FUNCTION coldfront.{signature}")
 
 
+@pytest.mark.slow
 def test_an_update_replaces_and_drops_routines_without_a_step_of_its_own(database):
     db = database()
     installed, kept = objects(db), db.execute("SELECT 'coldfront._node'::regproc::oid").fetchone()
@@ -88,6 +89,7 @@ def test_an_update_replaces_and_drops_routines_without_a_step_of_its_own(databas
     assert db.execute("SELECT 'coldfront._node'::regproc::oid FROM public.dependent").fetchone() == kept
 
 
+@pytest.mark.slow
 def test_a_database_that_was_not_updated_says_what_to_run(stack, database):
     db = database(awaits_update=True)
     error = fails(db, "SELECT coldfront.ensure_attached()", "55000")
@@ -96,7 +98,7 @@ def test_a_database_that_was_not_updated_says_what_to_run(stack, database):
     db.execute("SELECT coldfront.ensure_attached()")
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["ALTER EXTENSION coldfront UPDATE", "DROP EXTENSION coldfront"])
 @pytest.mark.parametrize("first", ["partition_config", "stat_relations"])
 def test_a_change_of_the_extension_does_not_deadlock_with_a_reader(stack, database, statement, first):
@@ -110,6 +112,7 @@ def test_a_change_of_the_extension_does_not_deadlock_with_a_reader(stack, databa
         change.works()
 
 
+@pytest.mark.slow
 def test_an_update_reports_a_function_that_maintenance_may_not_call(database):
     db, hints = database(awaits_update=True), []
     db.add_notice_handler(lambda notice: hints.append(notice.message_hint))
@@ -196,7 +199,7 @@ def test_an_update_asks_the_lake_which_tables_it_has():
             assert uuid == (None if name == "gone" else str(lake.load(catalog, reference).metadata.table_uuid))
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
 def test_routines_with_a_new_argument_or_result_column_keep_their_privileges_and_views(release):
     with stored.embedded(release) as server, server.connect() as db:

@@ -181,7 +181,7 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
         db.execute(f"DROP TABLE {relations[0]}")
 
 
-@pytest.mark.slow(keep=2)
+@pytest.mark.slow(keep=1)
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 @pytest.mark.parametrize("kind", ["stack", "embedded"])
 def test_every_form_of_table_opens_whole(kind, release, tmp_path):
@@ -268,7 +268,7 @@ def check_stored_rollups(db: psycopg.Connection, release: str) -> None:
     assert_equal_to_heap(db, ROLLUPS)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
 @pytest.mark.parametrize("kind", ["stack", "embedded"])
 def test_rollups_indexes_defaults_and_retention_keep_working(kind, release, tmp_path):
@@ -308,7 +308,7 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, release, tmp_
         assert_equal_to_heap(db, relations + ROLLUPS)
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("release", "relation"), [("0.5.0", "kept.copying"), ("0.5.0", "kept.skipping"), ("0.6.0", "kept.copying")])
 def test_a_stored_first_pass_loses_no_row(release, relation, tmp_path):
     """The position of the second pass of 0.5.0 is beyond blocks that it has not copied."""
@@ -329,6 +329,7 @@ def stored_columns(db: psycopg.Connection, relation: str) -> dict[str, str]:
     return {field.name: str(field.field_type) for field in StaticTable.from_metadata(db.execute(query, [relation]).fetchone()[0]).schema().fields}
 
 
+@pytest.mark.slow
 def test_hidden_and_converted_columns_are_read_and_completed(tmp_path):
     with stored.embedded("0.6.0") as server, server.connect() as db:
         db.execute(UPDATE)
@@ -341,7 +342,7 @@ def test_hidden_and_converted_columns_are_read_and_completed(tmp_path):
         assert_equal_to_heap(db, ["kept.converted"])
 
 
-@pytest.mark.slow(keep=["False"])
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_offloaded_and_published_files_stay_in_use(bucket_store, is_restored):
     relations, twin = ["kept.tiered", "kept.published", "kept.converted"], "SELECT id, n, v FROM kept.published_was ORDER BY id"
@@ -425,7 +426,7 @@ def test_a_plain_dump_is_restored(release, tmp_path):
         assert_equal_to_heap(db, relations)
 
 
-@pytest.mark.slow(keep=["0.4.0---clean", "0.6.0---jobs=2"])
+@pytest.mark.slow(keep=["0.4.0---clean"])
 @pytest.mark.parametrize("how", ["--jobs=2", "--clean"])
 @pytest.mark.parametrize("release", [release for release in stored.RELEASES if stored.custom_dump(release).exists()])
 def test_the_dump_of_each_release_is_restored(release, how):
@@ -460,7 +461,7 @@ def test_the_dump_of_each_release_is_restored(release, how):
             assert_equal_to_heap(db, relations)
 
 
-@pytest.mark.slow(keep=["0.6.0"])
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
 def test_a_standby_replays_the_wal_of_a_release(release):
     with stored.standby(release) as server, server.connect() as db:
@@ -512,7 +513,7 @@ def test_a_mesh_of_the_last_release_is_updated_one_server_at_a_time():
         assert cold == first.execute("SELECT count(*), max(ts) FROM kept.events_was WHERE ts <= %s", cold[1:]).fetchone() and cold[0] > 0
 
 
-@pytest.mark.slow(keep=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("release", stored.RELEASES[1:])
 def test_all_servers_of_a_mesh_are_updated(release):
     relations = ["kept.direct", "kept.undrained"]
