@@ -432,5 +432,19 @@ def test_a_database_without_the_state_keeps_the_omissions_of_the_former_publishe
     with site.connect() as db:
         publish(db, site.location, more="""types => '{"t.v": "omit"}'""")
         db.execute("CALL coldfront.unpublish(%s, keep_objects => true)", [site.location])
-        assert any("t.v is omitted" in message for message in publish(db, site.location, "t", TAKE_OVER))
+        fails(db, f"CALL coldfront.publish(%s, {TAKE_OVER})", "55000", params=[site.location])
+        publish(db, site.location, "t", TAKE_OVER)
+    assert load(None, f"{site.location}/public/t").schema().column_names == ["id", "n"]
+
+
+@pytest.mark.slow
+def test_an_older_backup_keeps_a_later_omission(site):
+    site.publish_table()
+    backup = site.copy("backup")
+    with site.connect() as db:
+        publish(db, site.location, more="""types => '{"t.v": "omit"}'""")
+    site.pg.stop()
+    with started(backup) as db:
+        db.execute("SELECT coldfront.take_over()")
+        await_refresh(db, site.location)
     assert load(None, f"{site.location}/public/t").schema().column_names == ["id", "n"]

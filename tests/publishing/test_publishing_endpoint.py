@@ -125,6 +125,8 @@ def test_privileges_and_withdrawals_apply_before_the_next_refresh(endpoint, db, 
         db.execute(change)
         assert served(endpoint, schema) == set(), change
         db.execute(undo)
+        # The worker may have withdrawn the table meanwhile.
+        publish(db, location, "t")
         assert served(endpoint, schema) == {"t"}, undo
     db.execute("ALTER TABLE t ENABLE ROW LEVEL SECURITY")
     publish(db, location, "t", "ignore_row_security => true")

@@ -92,21 +92,15 @@ BEGIN
 END
 $$;
 
--- Omits the columns that the former publisher of a location has omitted from the tables that are new to this database.
-CREATE OR REPLACE FUNCTION coldfront._keep_former_omissions(p_caller oid, p_url text, p_tables bigint[]) RETURNS void
+-- A take-over removes the tables that this database does not have, and so forgets what was omitted from them.
+CREATE OR REPLACE FUNCTION coldfront._require_former_tables(p_url text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_found jsonb := coldfront._found_index(coldfront._ask_location(p_url, '{"action": "survey", "directories": []}'));
-    v_name  text;
 BEGIN
-    FOR v_name IN SELECT format('%s.%I', coldfront._published_name(t), attname)
-                    FROM coldfront.publish_table AS t JOIN pg_attribute ON attrelid = coldfront._published_relation(t)
-                   WHERE id = ANY (p_tables) AND added_at = now() AND attnum > 0 AND NOT attisdropped
-                     AND v_found -> 'omitted_columns' -> coldfront._published_name(t)
-                         ? coldfront._column_digest(attname) LOOP
-        RAISE NOTICE 'coldfront: % is omitted, as it was by the former publisher', v_name;
-        PERFORM coldfront._choose_types(p_caller, p_url, jsonb_build_object(v_name, 'omit'));
-    END LOOP;
+    IF NOT EXISTS (SELECT FROM coldfront.publish_table WHERE url = p_url)
+       AND coldfront._found_index(coldfront._survey_location(p_url)) ? 'omitted_columns' THEN
+        RAISE EXCEPTION 'coldfront: cannot take over % without tables, because columns are omitted there', p_url
+            USING ERRCODE = '55000', HINT = 'Name all its tables in the call, so that they keep those omissions.';
+    END IF;
 END
 $$;
 
@@ -174,7 +168,7 @@ BEGIN
                         FROM unnest(p_tables) AS t);
     PERFORM coldfront._refuse_former_publisher(v_url, v_tables) WHERE NOT p_takes_over;
     PERFORM coldfront._follow_choices(v_url);
-    PERFORM coldfront._keep_former_omissions(p_caller, v_url, v_tables) WHERE p_takes_over AND v_tables <> '{}';
+    PERFORM coldfront._require_former_tables(v_url) WHERE p_takes_over AND p_tables IS NULL;
     v_tables := v_tables || ARRAY(SELECT coldfront._choose_types(p_caller, v_url, coalesce(p_types, '{}')));
     UPDATE coldfront.publish_table SET every = p_every WHERE url = v_url AND p_every IS NOT NULL;
     IF p_is_dry_run THEN

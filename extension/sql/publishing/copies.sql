@@ -37,8 +37,8 @@ CREATE OR REPLACE FUNCTION coldfront._why_publisher_waits(p coldfront.publish_lo
                     THEN 'this server has only just started, and cannot know yet whether it is a clone' END
       -- To wait for take_over() only leaves readers behind, whereas a staging copy would give them other rows.
       FROM coldfront._predecessor_seen_at(p_reads_marks => false, p_overlap => CASE
-               WHEN p.named_on <> coldfront._server_id() AND p.pointed_by IS DISTINCT FROM coldfront._owner_id()
-               THEN interval '0' END) AS seen;
+               WHEN p.pointed_by = coldfront._owner_id() THEN interval '1000 years'
+               WHEN p.named_on <> coldfront._server_id() THEN interval '0' END) AS seen;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._take_over_advice(p_url text) RETURNS text

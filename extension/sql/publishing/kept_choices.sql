@@ -102,3 +102,24 @@ CREATE OR REPLACE FUNCTION coldfront._follow_choices(p_url text) RETURNS void
        AND (coldfront._shares_choices(t) OR coldfront._defining_relation(t) <> coldfront._published_relation(t))
      ORDER BY id;
 $$;
+
+-- Omits the columns that publication.json of a former publisher omits. The dump of an owner has no choices, and a
+-- backup or a standby can lack the last ones.
+CREATE OR REPLACE FUNCTION coldfront._keep_former_omissions(p_url text, p_found jsonb) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v record;
+BEGIN
+    FOR v IN SELECT t.id, a AS attribute
+               FROM coldfront.publish_table AS t JOIN pg_attribute AS a ON attrelid = coldfront._published_relation(t)
+              WHERE url = p_url AND NOT is_ended AND attnum > 0 AND NOT attisdropped
+                AND p_found -> 'omitted_columns' -> coldfront._published_name(t) ? coldfront._column_digest(attname)
+    LOOP
+        UPDATE coldfront.publish_table AS t
+           SET choices = coldfront._present_choices(t, (v.attribute).attrelid)
+                         || jsonb_build_object((v.attribute).attname, NULL),
+               state = coldfront._note_column(state, v.attribute, false)
+         WHERE id = v.id;
+    END LOOP;
+END
+$$;

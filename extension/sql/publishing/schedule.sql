@@ -150,6 +150,8 @@ BEGIN
                parse_ident(CASE WHEN name COLLATE "C" ~ format('^%1$s\.%1$s$', v_name) THEN name END) AS names
          WHERE names IS NOT NULL ON CONFLICT DO NOTHING;
         UPDATE coldfront.publish_table SET is_changed = true WHERE url = p.url;
+        PERFORM coldfront._keep_former_omissions(p.url, v_found)
+          WHERE p.is_claimed OR v_found ->> 'publisher' <> coldfront._owner_id();
         v_survey := coldfront._survey_location(p.url);
     END IF;
     PERFORM coldfront._compare_location(p.url, v_survey, '{}'), coldfront._renew_index(p.url, NULL);

@@ -139,8 +139,10 @@ CREATE OR REPLACE FUNCTION coldfront._follow_names(p_url text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.publish_table AS t
        SET missing_since = CASE WHEN missing_since IS NULL THEN now() END,
-           -- Nobody has asked for this name.
-           is_ended = is_ended OR (owner IS NULL AND missing_since IS NULL)
+           -- Nobody has asked for this name, and the default policy will add any table that succeeds it.
+           is_ended = is_ended OR (owner IS NULL AND missing_since IS NULL
+                                   AND EXISTS (SELECT FROM coldfront.publish_location
+                                                WHERE url = p_url AND default_every IS NOT NULL))
      WHERE url = p_url AND (missing_since IS NULL) = (coldfront._published_relation(t) IS NULL);
     UPDATE coldfront.publish_table AS t SET had_policies = true
      WHERE url = p_url AND NOT (had_policies OR ignores_policies)

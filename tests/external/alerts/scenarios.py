@@ -191,7 +191,7 @@ def published_table_gets_row_security(site):
     site.run("CREATE TABLE plain AS SELECT 1 AS id", f"CALL coldfront.publish('{site.bare.run_dir}/lake', '{{plain}}', every => '1 second')")
     site.run("ALTER TABLE plain ENABLE ROW LEVEL SECURITY")
     yield
-    site.run("ALTER TABLE plain DISABLE ROW LEVEL SECURITY")
+    site.run("ALTER TABLE plain DISABLE ROW LEVEL SECURITY", f"CALL coldfront.publish('{site.bare.run_dir}/lake', '{{plain}}')")
 
 
 @scenario("status", Alert("StatusStale"))
