@@ -61,7 +61,8 @@ def test_a_server_with_a_key_that_only_reads_leaves_its_bucket(keyed_site, bucke
         bucket_store.give_key(db, READ)
         renew_lists(db, "now")
         ((_, _, remedy),) = findings(db, "buckets")
-        db.execute(remedy)
+        assert "NULL to coldfront.offload()" in remedy
+        offload(db, None)
         assert findings(db, "buckets") == differences(db, "facts") == []
         assert db.execute("SELECT used_bytes, trouble FROM coldfront.buckets").fetchall() == [(0, None)]
 
